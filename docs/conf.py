@@ -5,13 +5,14 @@ Fonts are the reader's own, and search runs in the page: the site works from a f
 
 from __future__ import annotations
 
-from importlib.metadata import version as _version_of
 from pathlib import Path
 
 from sphinx.application import Sphinx
 
+from meshd.distribution import installed_version
+
 project = "meshd"
-version = release = _version_of("meshd")
+version = release = installed_version()
 copyright = "the meshd authors, Apache-2.0"
 
 extensions = ["myst_parser"]

@@ -11,6 +11,12 @@ from protocols.errors import InputError
 from protocols.types import SECOND, Instant
 
 _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+_WITH_SLEEP = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+
+
+def monotonic_with_sleep_ns() -> int:
+    """Unlike `time.monotonic_ns` it goes on while the machine sleeps, on Linux and on macOS."""
+    return time.clock_gettime_ns(_WITH_SLEEP)
 
 
 class MissionClock:
@@ -28,7 +34,7 @@ class MissionClock:
         anchor_real: Instant | None = None,
         *,
         time_ns: Callable[[], int] = time.time_ns,
-        monotonic_ns: Callable[[], int] = time.monotonic_ns,
+        monotonic_ns: Callable[[], int] = monotonic_with_sleep_ns,
     ) -> None:
         if not (math.isfinite(speed) and speed > 0):
             raise InputError("bad-speed", f"the speed is {speed}; it must be more than 0")
@@ -56,6 +62,20 @@ class MissionClock:
         if wait <= 0:
             return 0.0
         return math.nextafter(-(-wait * self._down // self._up) / SECOND, math.inf)
+
+
+class HeldClock(MissionClock):
+    """Stands at its epoch until it is released: a slow start then costs no mission time."""
+
+    def __init__(self, epoch: Instant, speed: float) -> None:
+        self._released_at: int | None = None
+        super().__init__(epoch, speed, monotonic_ns=self._since_release_ns)
+
+    def release(self) -> None:
+        self._released_at = monotonic_with_sleep_ns()
+
+    def _since_release_ns(self) -> int:
+        return 0 if self._released_at is None else monotonic_with_sleep_ns() - self._released_at
 
 
 def parse_instant(text: str) -> Instant:

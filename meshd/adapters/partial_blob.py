@@ -128,7 +128,7 @@ class PartialBlob:
         if entries:
             os.write(self._journal, entries)
         if self._unsynced >= _SYNC_EVERY_BYTES:
-            os.fdatasync(self._file)
+            os.fsync(self._file)
             self._unsynced = 0
 
     def finish(self) -> Cid:

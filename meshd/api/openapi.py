@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import AsyncIterator, Iterable, Iterator
-from importlib.metadata import version
 from typing import Any, get_args, get_origin
 
 import msgspec
@@ -13,6 +12,7 @@ from meshd.api import schema
 from meshd.api.http import NDJSON, OCTETS, Download
 from meshd.api.routes import Operation
 from meshd.api.schema import JsonObject
+from meshd.distribution import installed_version
 
 SCHEMAS = "#/components/schemas/{name}"
 
@@ -31,7 +31,7 @@ def document(operations: Iterable[Operation]) -> JsonObject:
         "openapi": "3.1.0",
         "info": {
             "title": "meshd control API",
-            "version": version("meshd"),
+            "version": installed_version(),
             "description": "HTTP on the Unix socket in a daemon's home (api.sock). Whoever can "
             "open the socket may do everything. Where a daemon shares its API over TCP (--api), a "
             "capability of an operator lets its bearer read (every GET), or do all of it.",

@@ -10,6 +10,7 @@ import contextlib
 import hashlib
 import os
 import stat
+import sys
 from pathlib import Path
 
 from protocols.errors import MeshError
@@ -17,8 +18,10 @@ from protocols.errors import MeshError
 SOCKET = "api.sock"
 POINTER = "api.path"
 
-PATH_BYTES_MAX = 107
-"""sockaddr_un of Linux has 108 bytes, the last of them 0; macOS has 4 fewer."""
+
+def fits_a_socket(path: Path) -> bool:
+    """sockaddr_un of Linux has 108 bytes, the last of them 0; macOS has 4 fewer."""
+    return len(os.fsencode(path)) < (108 if sys.platform == "linux" else 104)
 
 
 def find_socket(home: Path) -> Path:
@@ -34,7 +37,7 @@ def choose_socket(home: Path) -> Path:
     Raises MeshError "bad-runtime-folder".
     """
     path = home / SOCKET
-    if len(os.fsencode(path)) > PATH_BYTES_MAX:
+    if not fits_a_socket(path):
         name = hashlib.sha256(os.fsencode(home)).hexdigest()[:16]
         path = _runtime_folder() / f"{name}.sock"
         (home / POINTER).write_text(f"{path}\n", encoding="utf-8")
@@ -54,7 +57,7 @@ def drop_socket(home: Path, path: Path) -> None:
 def _runtime_folder() -> Path:
     """A short folder that is ours alone: in /tmp another user may have made it first."""
     runtime = os.environ.get("XDG_RUNTIME_DIR", "")
-    short = runtime and len(os.fsencode(runtime)) < PATH_BYTES_MAX - 32
+    short = runtime and fits_a_socket(Path(runtime, "x" * 32))
     folder = Path(runtime) / "meshd" if short else Path(f"/tmp/meshd-{os.getuid()}")
     try:
         folder.mkdir(mode=0o700, exist_ok=True)

@@ -1,6 +1,6 @@
 """The `meshd` command: starts daemons, and asks them over their control sockets.
 
-Every command is a function below, in the order of `--help`, and is called as its function is. The
+Every command is a function below, called as its function is; `SECTIONS` orders `--help`. The
 modules import neither trio nor libp2p, and neither NumPy nor the kernels: a command that needs them
 imports them when it runs.
 """
@@ -9,12 +9,16 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from typing import Annotated, Any
 
 import typer
-from typer._click.exceptions import ClickException
+from typer._click.exceptions import ClickException, NoArgsIsHelpError
+from typer._completion_classes import completion_init
+from typer.core import TyperGroup
 
 from meshd.cli import (
     blob,
+    completion,
     connect,
     demo,
     doctor,
@@ -29,7 +33,7 @@ from meshd.cli import (
     topology,
     up,
 )
-from meshd.cli.output import FAILED, INTERRUPTED, print_error
+from meshd.cli.output import FAILED, INTERRUPTED, USAGE, print_error, print_status
 from protocols.errors import InputError, MeshError
 
 EPILOG = (
@@ -38,12 +42,39 @@ EPILOG = (
 )
 
 
+SECTIONS = {
+    "Try it": ("demo", "example"),
+    "Run a daemon": ("up", "down", "drain", "unit"),
+    "Look at it": ("status", "id", "events", "doctor"),
+    "Join a mesh": ("connect", "disconnect", "bootstrap", "operator", "peers", "nodes"),
+    "Run work": ("job", "region"),
+    "Move data": ("send", "recv", "letters", "blob"),
+    "Routes": ("route", "table", "ping", "trace"),
+    "The sky": ("constellations", "links", "elements", "topology", "export"),
+    "This program": ("version", "completion"),
+}
+
+
+class _Sectioned(TyperGroup):
+    """Lists its commands by SECTIONS. Typer does that only with rich, which takes 0.1 s to load."""
+
+    def format_commands(self, ctx: Any, formatter: Any) -> None:
+        width = max(map(len, self.commands))
+        room = formatter.width - width - 4
+        for title, names in SECTIONS.items():
+            with formatter.section(title):
+                formatter.write_dl(
+                    [(n.ljust(width), self.commands[n].get_short_help_str(room)) for n in names]
+                )
+
+
 def _group(help: str, *commands: Callable[..., None]) -> typer.Typer:
     group = typer.Typer(
         help=help,
         epilog=EPILOG,
         no_args_is_help=True,
         add_completion=False,
+        context_settings={"help_option_names": ["-h", "--help"]},
         pretty_exceptions_enable=False,
         rich_markup_mode=None,
     )
@@ -53,7 +84,8 @@ def _group(help: str, *commands: Callable[..., None]) -> typer.Typer:
 
 
 app = _group(
-    "A daemon that makes satellites joined by lasers one computer.",
+    "A daemon that makes satellites joined by lasers one computer.\n\n"
+    "To see it work: meshd demo --keep",
     up.up,
     up.down,
     up.drain,
@@ -80,6 +112,7 @@ app = _group(
     letters.recv,
     letters.letters,
     demo.demo,
+    completion.completion,
 )
 GROUPS = {
     "job": _group(
@@ -133,10 +166,30 @@ for name, group in GROUPS.items():
     app.add_typer(group, name=name)
 
 
+def _show_version(wanted: bool) -> None:
+    if wanted:
+        status.version()
+        raise typer.Exit
+
+
+@app.callback(cls=_Sectioned)
+def _options(
+    version: Annotated[
+        bool,
+        typer.Option("--version", callback=_show_version, is_eager=True, help="Show the version."),
+    ] = False,
+) -> None:
+    pass
+
+
 def main() -> None:
     """Run one command; every failure is one line and an exit code."""
+    completion_init()
     try:
-        code = app(standalone_mode=False)
+        code = app(prog_name="meshd", standalone_mode=False)
+    except NoArgsIsHelpError as error:
+        print_status(error.format_message())
+        code = USAGE
     except ClickException as error:
         code = _usage(error)
     except MeshError as error:

@@ -15,6 +15,7 @@ from typing import Annotated, Any, BinaryIO
 
 import typer
 
+from meshd.cli.completion import complete_blob, complete_node
 from meshd.cli.output import (
     Home,
     Json,
@@ -32,7 +33,10 @@ from protocols.errors import InputError, MeshError, NotFound
 PROGRESS_S = 5.0
 """Between two lines of progress where stderr is no terminal."""
 
-Cid = Annotated[str, typer.Argument(metavar="CID", help="A blob's name: bafkrei...")]
+Cid = Annotated[
+    str,
+    typer.Argument(metavar="CID", help="A blob's name: bafkrei...", autocompletion=complete_blob),
+]
 
 
 def put(
@@ -70,7 +74,12 @@ def get(
     cid: Cid,
     source: Annotated[
         str | None,
-        typer.Option("--from", metavar="NODE", help="Fetch it from this node into the store."),
+        typer.Option(
+            "--from",
+            metavar="NODE",
+            help="Fetch it from this node into the store.",
+            autocompletion=complete_node,
+        ),
     ] = None,
     output: Annotated[
         Path | None, typer.Option("-o", "--output", help="The file to write [stdout].")

@@ -9,6 +9,7 @@ from typing import Annotated, Any
 
 import typer
 
+from meshd.cli.completion import complete_node
 from meshd.cli.output import (
     Home,
     Json,
@@ -23,7 +24,10 @@ from meshd.cli.output import (
 from meshd.client.connection import Client
 from protocols.errors import MeshError
 
-NodeName = Annotated[str, typer.Argument(metavar="NODE", help="A node's name, site or id.")]
+NodeName = Annotated[
+    str,
+    typer.Argument(metavar="NODE", help="A node's name, site or id.", autocompletion=complete_node),
+]
 
 
 def connect(
@@ -176,7 +180,12 @@ def add(
 
 
 def rm(
-    node: Annotated[str, typer.Argument(metavar="NODE", help="A node's id, name or address.")],
+    node: Annotated[
+        str,
+        typer.Argument(
+            metavar="NODE", help="A node's id, name or address.", autocompletion=complete_node
+        ),
+    ],
     home: Home = None,
     json: Json = False,
 ) -> None:

@@ -67,6 +67,7 @@ def demo(
         print_status(f"{time.monotonic() - started:6.1f} s  {line}")
 
     try:
+        _prepare_kernels(report)
         if region:
             _run_region(region, report, json)
             code = 0
@@ -75,6 +76,16 @@ def demo(
     except KeyboardInterrupt:
         code = 0 if keep else INTERRUPTED
     raise typer.Exit(code)
+
+
+def _prepare_kernels(report: Callable[[str], None]) -> None:
+    """Before the mission clock runs: all daemons share one loop, which would stand still."""
+    report("loading the router and libp2p")
+    from meshd.adapters.compiler import compile_kernels
+    from meshd.routing.warm_up import load_compiled
+
+    compile_kernels(report)
+    load_compiled(planned=True)
 
 
 def _run_constellation(

@@ -5,7 +5,6 @@ Each check yields findings; `_CHECKS` is the order in which they are printed.
 
 from __future__ import annotations
 
-import os
 import shutil
 import sqlite3
 import stat
@@ -15,6 +14,7 @@ from typing import Any, Literal
 
 import typer
 
+from meshd.adapters.processes import raise_file_limit
 from meshd.cli.output import FAILED, Home, Json, print_json
 from meshd.client.connection import Client
 from meshd.config import load_config
@@ -106,7 +106,7 @@ def _machine(client: Client) -> Iterator[Finding]:
     free = shutil.disk_usage(folder).free
     state, advice = _at_least(free, FREE_BYTES_MIN, "a full disk refuses blobs and letters")
     yield Finding("disk", state, f"{free / 1e9:.1f} GB free at {folder}", advice)
-    files = os.sysconf("SC_OPEN_MAX")
+    files = raise_file_limit()  # as a daemon does
     state, advice = _at_least(files, FILES_MIN, f"ulimit -n {FILES_MIN} before many links")
     yield Finding("open files", state, f"at most {files}", advice)
 

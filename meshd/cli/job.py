@@ -21,6 +21,7 @@ import msgspec
 import typer
 
 from meshd.adapters.atomic_file import unwritable_error
+from meshd.cli.completion import complete_job, complete_node
 from meshd.cli.output import (
     JOB_FAILED,
     TIMED_OUT,
@@ -46,10 +47,16 @@ from protocols.types import SECOND
 
 File: TypeAlias = Annotated[Path, typer.Argument(metavar="FILE", help="A job file: TOML or JSON.")]
 JobName: TypeAlias = Annotated[
-    str, typer.Argument(metavar="ID", help="A job's id, or enough of its beginning.")
+    str,
+    typer.Argument(
+        metavar="ID", help="A job's id, or enough of its beginning.", autocompletion=complete_job
+    ),
 ]
 Sink: TypeAlias = Annotated[
-    str | None, typer.Option("--sink", help="The node that keeps the results [this one].")
+    str | None,
+    typer.Option(
+        "--sink", help="The node that keeps the results [this one].", autocompletion=complete_node
+    ),
 ]
 Shards: TypeAlias = Annotated[
     int | None, typer.Option("--shards", min=1, max=10_000, help="Number of shards [by the file].")

@@ -9,6 +9,7 @@ from typing import Annotated
 
 import typer
 
+from meshd.cli.completion import complete_node
 from meshd.cli.output import Home, Json, format_bytes, print_json, print_table
 from meshd.client.connection import Client
 from meshd.client.mesh import Letter, Mesh
@@ -19,7 +20,12 @@ Port = Annotated[str, typer.Option("--port", "-p", help="The program or person t
 
 
 def send(
-    node: Annotated[str, typer.Argument(metavar="NODE", help="A node's name, site or id.")],
+    node: Annotated[
+        str,
+        typer.Argument(
+            metavar="NODE", help="A node's name, site or id.", autocompletion=complete_node
+        ),
+    ],
     text: Annotated[str | None, typer.Argument(help="The text of the letter [stdin].")] = None,
     file: Annotated[Path | None, typer.Option("--file", "-f", help="Send a file.")] = None,
     port: Port = INBOX,

@@ -17,8 +17,9 @@ from typing import Any
 
 from meshd.adapters.atomic_file import write_atomically
 from meshd.adapters.clock import MissionClock
+from meshd.adapters.compiler import compile_kernels
 from meshd.adapters.sky_files import load_sky, read_text
-from meshd.cli.output import print_warning
+from meshd.cli.output import print_status, print_warning
 from meshd.contacts import ContactPlan, LinkPolicy, build_plan, policy_with, rules_of
 from meshd.contacts.explain import LinkGeometry
 from meshd.contacts.plan_diff import diff_plans
@@ -52,6 +53,7 @@ class OfflineSource:
         """Load the source; cities among the places become stations of its sky."""
         if sum(map(bool, (self.constellation, self.catalog, self.plan))) != 1:
             raise InputError("usage", "give one of --constellation, --catalog and --plan")
+        compile_kernels(lambda line: print_status(f"meshd: {line}"))
         now = MissionClock().now()
         if self.plan:
             imported = read_ion(read_text(Path(self.plan).expanduser()), now)

@@ -97,6 +97,12 @@ def print_error(error: MeshError, json: bool) -> int:
 # --- status and data ------------------------------------------------------------------------------
 
 
+OPEN_WARNING = (
+    "OPEN MODE: no operator is configured, so this daemon trusts and links to any node. For "
+    "experiments only; close the mesh with --trust operator.toml (meshd operator init makes one)"
+)
+
+
 def print_status(line: str) -> None:
     """A line for people, on stderr."""
     typer.echo(line, err=True)

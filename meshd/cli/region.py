@@ -12,6 +12,7 @@ from urllib.parse import quote
 
 import typer
 
+from meshd.cli.completion import complete_service
 from meshd.cli.output import (
     Catalog,
     Constellation,
@@ -34,7 +35,12 @@ Speed = Annotated[float, typer.Option("--speed-km-h", help="For a place that mov
 Heading = Annotated[
     float, typer.Option("--heading-deg", help="Its direction, clockwise from north.")
 ]
-Name = Annotated[str, typer.Argument(metavar="NAME", help="The name of the service.")]
+Name = Annotated[
+    str,
+    typer.Argument(
+        metavar="NAME", help="The name of the service.", autocompletion=complete_service
+    ),
+]
 
 
 def show(

@@ -10,6 +10,7 @@ from typing import Annotated, Any
 
 import typer
 
+from meshd.cli.completion import complete_node
 from meshd.cli.output import (
     NO_ROUTE,
     Catalog,
@@ -29,7 +30,9 @@ from meshd.cli.output import (
 from meshd.client.connection import Client
 from protocols.errors import InputError
 
-Place = Annotated[str, typer.Argument(help="A node, a site or a city.")]
+Place = Annotated[
+    str, typer.Argument(help="A node, a site or a city.", autocompletion=complete_node)
+]
 At = Annotated[str | None, typer.Option("--at", help="TIME or +20m [now].")]
 Span = Annotated[
     str | None, typer.Option("--timeline", help="List every change of the path over 200s, 1h...")

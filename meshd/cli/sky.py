@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
+from meshd.cli.completion import complete_node
 from meshd.cli.operator import publish_records
 from meshd.cli.output import (
     Catalog,
@@ -39,7 +40,10 @@ if TYPE_CHECKING:
 
 def links(
     node: Annotated[
-        str | None, typer.Argument(metavar="[NODE]", help="A node or a site [this node].")
+        str | None,
+        typer.Argument(
+            metavar="[NODE]", help="A node or a site [this node].", autocompletion=complete_node
+        ),
     ] = None,
     start: Annotated[str | None, typer.Option("--from", help="TIME or +20m [now].")] = None,
     duration: Annotated[

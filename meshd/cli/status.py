@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from importlib.metadata import version as version_of
 from typing import Annotated, Any
 
 import typer
@@ -21,6 +20,7 @@ from meshd.cli.output import (
     print_warning,
 )
 from meshd.client.connection import Client
+from meshd.distribution import installed_version
 from meshd.power.spacecraft import ZERO_CELSIUS_K
 from protocols.errors import MeshError
 
@@ -135,7 +135,13 @@ def _recording(recording: dict[str, Any]) -> str:
     return f"{recording['file']}: {recording['events']} events, {size}{state}"
 
 
-def id_(home: Home = None, json: Json = False) -> None:
+def id_(
+    address: Annotated[
+        bool, typer.Option("--address", help="Print its first address alone, for meshd connect.")
+    ] = False,
+    home: Home = None,
+    json: Json = False,
+) -> None:
     """Show the node's id and addresses.
 
     Without a running daemon it is the id alone.
@@ -147,17 +153,17 @@ def id_(home: Home = None, json: Json = False) -> None:
         answer = client.get("/v1/id")
     except MeshError as error:
         key = client.home / "identity.key"
-        if error.code != "no-daemon" or not key.exists():
+        if error.code != "no-daemon" or address or not key.exists():
             raise
         from meshd.adapters.identity import load
 
         answer = {"id": load(key).node_id, "addresses": []}
     if json:
         print_json(answer)
-        return
-    typer.echo(answer["id"])
-    for address in answer["addresses"]:
-        typer.echo(address)
+    elif address:
+        typer.echo(answer["addresses"][0])
+    else:
+        typer.echo("\n".join([answer["id"], *answer["addresses"]]))
 
 
 def peers(home: Home = None, json: Json = False) -> None:
@@ -285,7 +291,7 @@ def version(json: Json = False) -> None:
 
     Example: meshd version
     """
-    number = version_of("meshd")
+    number = installed_version()
     if json:
         print_json({"version": number})
     else:

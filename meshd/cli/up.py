@@ -1,16 +1,13 @@
 """The commands that start and stop a daemon: up, down, drain and unit.
 
-Each flag of `meshd up` is a key of `config.toml` too (`meshd/config.py`). With `--detach` the
-process forks: the child becomes the daemon, the parent waits until its API answers.
+Each flag of `meshd up` is a key of `config.toml` too (`meshd/config.py`).
 """
 
 from __future__ import annotations
 
 import fcntl
 import getpass
-import os
 import shlex
-import signal
 import sys
 import time
 from collections.abc import Callable, Mapping
@@ -19,11 +16,12 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.log_file import LOG
+from meshd.adapters.processes import processor_seconds
+from meshd.cli.detach import fork_daemon
 from meshd.cli.output import (
+    OPEN_WARNING,
     Home,
     Json,
-    print_error,
     print_json,
     print_status,
     print_warning,
@@ -31,15 +29,13 @@ from meshd.cli.output import (
 )
 from meshd.client.connection import Client
 from meshd.config import LISTS, Config, home_folder, load_config
+from meshd.watchdog import Watchdog
 from protocols.errors import MeshError
 
-START_S = 60.0
-STOP_S = 30.0
+STALL_S = 30.0
+"""A daemon that is asked to stop may do nothing for so long."""
+
 POLL_S = 0.05
-OPEN_WARNING = (
-    "OPEN MODE: no operator is configured, so this daemon trusts and links to any node. For "
-    "experiments only; close the mesh with --trust operator.toml (meshd operator init makes one)"
-)
 
 
 def _flag(*names: str, help: str) -> Any:
@@ -190,7 +186,7 @@ def up(
     """
     folder = home_folder(home)
     config = load_config(folder, _flags(context.params))
-    if detach and (facts := _detached(folder)) is not None:
+    if detach and (facts := fork_daemon(folder)) is not None:
         _introduce(facts, json, home)
         return
     run_daemon = _import_daemon()
@@ -233,77 +229,6 @@ def _introduce(facts: Mapping[str, Any], json: bool, home: Path | None) -> None:
         print_warning(OPEN_WARNING)
 
 
-def _detached(home: Path) -> dict[str, Any] | None:
-    """Fork: None in the child, which logs to a file; in the parent the child's identity, once
-    its API answers.
-    """
-    try:
-        home.mkdir(mode=0o700, parents=True, exist_ok=True)
-        log = home / LOG
-        output = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-    except OSError as error:
-        message = f"cannot use {home} as a home: {error.strerror}; choose another folder"
-        raise MeshError("bad-home", message) from None
-    begin = os.fstat(output).st_size
-    sys.stdout.flush()
-    sys.stderr.flush()
-    child = os.fork()
-    if child == 0:
-        _leave_terminal(output)
-        return None
-    os.close(output)
-    return _await_start(Client(home), child, log, begin)
-
-
-def _leave_terminal(output: int) -> None:
-    """Start a session, write to `output` alone, and close every file of the parent."""
-    os.setsid()
-    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
-    os.dup2(output, 1)
-    os.dup2(output, 2)
-    os.closerange(3, os.sysconf("SC_OPEN_MAX"))
-    sys.argv = [word for word in sys.argv if word != "--json"]  # errors in the log are text
-
-
-def _await_start(client: Client, child: int, log: Path, begin: int) -> dict[str, Any]:
-    until = time.monotonic() + START_S
-    while time.monotonic() < until:
-        ended, status = os.waitpid(child, os.WNOHANG)
-        if ended:
-            raise typer.Exit(_report_failure(os.waitstatus_to_exitcode(status), log, begin))
-        try:
-            facts: dict[str, Any] = client.get("/v1/id")
-        except MeshError:
-            facts = {}
-        if facts.get("pid") == child:
-            for line in _log_lines(log, begin):
-                if line.startswith("meshd: warning: ") and OPEN_WARNING not in line:
-                    print_status(line)
-            return facts
-        time.sleep(POLL_S)
-    os.kill(child, signal.SIGTERM)
-    raise MeshError("time-out", f"the daemon did not answer within {START_S:g} s; see {log}")
-
-
-def _report_failure(status: int, log: Path, begin: int) -> int:
-    """Print the error that the daemon logged before it ended; returns the exit code."""
-    lines = _log_lines(log, begin)
-    errors = [line for line in lines if line.startswith("meshd: ")]
-    message, code = (errors or lines or [""])[-1].removeprefix("meshd: "), "not-started"
-    if message.endswith("]"):
-        message, _, code = message.removesuffix("]").rpartition(" [")
-    message = message or f"the daemon ended at once with exit code {status}; see {log}"
-    print_error(MeshError(code, message), "--json" in sys.argv)
-    return status if status > 0 else 1
-
-
-def _log_lines(log: Path, begin: int) -> list[str]:
-    """The lines of a log that begin at this byte or later."""
-    with log.open("rb") as file:
-        file.seek(begin)
-        return file.read().decode("utf-8", "replace").strip().splitlines()
-
-
 def down(home: Home = None, json: Json = False) -> None:
     """Stop the daemon, after it has handed over its work.
 
@@ -314,11 +239,14 @@ def down(home: Home = None, json: Json = False) -> None:
     client = Client(home)
     facts = client.get("/v1/id")
     client.post("/v1/stop")
-    until = time.monotonic() + STOP_S
+    watchdog = Watchdog(STALL_S, time.monotonic())
     while _is_up(client):
-        if time.monotonic() > until:
-            message = f"process {facts['pid']} still uses {facts['home']} after {STOP_S:g} s"
+        now = time.monotonic()
+        if watchdog.has_stalled(client.remote or int(processor_seconds(facts["pid"])), now):
+            message = f"process {facts['pid']} still uses {facts['home']}, idle for {STALL_S:g} s"
             raise MeshError("time-out", message)
+        if watchdog.is_report_due(now):
+            print_status(f"waiting for {facts['name']} to hand over its work and stop")
         time.sleep(POLL_S)
     if json:
         print_json({"id": facts["id"], "stopped": True})

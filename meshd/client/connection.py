@@ -17,7 +17,7 @@ from urllib.parse import quote, urlencode
 
 import msgspec
 
-from meshd.api.socket_path import find_socket
+from meshd.api.socket_path import find_socket, fits_a_socket
 from meshd.config import home_folder
 from protocols.errors import InputError, MeshError, NotFound
 
@@ -39,7 +39,8 @@ _KINDS: dict[int, type[MeshError]] = {404: NotFound, 400: InputError, 413: Input
 class Client:
     """Asks one daemon. Refusals come back as the MeshError they were."""
 
-    def __init__(self, home: Path | None) -> None:
+    def __init__(self, home: Path | None, answer_s: float = ANSWER_S) -> None:
+        self._answer_s = answer_s
         self.home = home_folder(home)
         self.remote = os.environ.get(DAEMON_VARIABLE, "") if home is None else ""
         self._place = self.remote or str(self.home)
@@ -67,7 +68,7 @@ class Client:
 
     def blob_chunks(self, cid: str) -> Iterator[bytes]:
         """A blob, as it comes. A daemon that breaks off ends it early: check it by its name."""
-        with self._ask("GET", f"/v1/blobs/{quote(cid, safe='')}", None, ANSWER_S) as response:
+        with self._ask("GET", f"/v1/blobs/{quote(cid, safe='')}", None, self._answer_s) as response:
             while chunk := response.read(CHUNK_BYTES):
                 yield chunk
 
@@ -84,7 +85,7 @@ class Client:
                 yield msgspec.json.decode(line)
 
     def _json(self, method: str, path: str, body: bytes | BinaryIO | None) -> Any:
-        with self._ask(method, path, body, ANSWER_S) as response:
+        with self._ask(method, path, body, self._answer_s) as response:
             return msgspec.json.decode(response.read())
 
     @contextmanager
@@ -107,7 +108,7 @@ class Client:
                 raise _refusal(response)
             yield response
         except TimeoutError:
-            message = f"the daemon at {self._place} did not answer within {ANSWER_S:g} s"
+            message = f"the daemon at {self._place} did not answer within {self._answer_s:g} s"
             raise MeshError("time-out", message) from None
         except (HTTPException, ConnectionError) as error:
             message = f"the daemon at {self._place} broke off: {error or type(error).__name__}"
@@ -118,7 +119,10 @@ class Client:
     def _connection(self, answer_s: float | None) -> tuple[HTTPConnection, dict[str, str]]:
         """Not connected yet; and the headers of each request."""
         if not self.remote:
-            return _Connection(find_socket(self.home), answer_s), {}
+            path = find_socket(self.home)
+            if not fits_a_socket(path):  # a daemon would have left the name of a shorter one
+                raise self._no_daemon()
+            return _Connection(path, answer_s), {}
         host, _, port = self.remote.rpartition(":")
         if not host or not port.isdecimal():
             raise InputError("bad-config", f"{DAEMON_VARIABLE}={self.remote} is no HOST:PORT")

@@ -12,7 +12,6 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field, replace
 from functools import partial
-from importlib.metadata import version
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING
@@ -26,6 +25,7 @@ from meshd.adapters.identity import Identity, SignatureCache, load_or_create
 from meshd.adapters.libp2p.client_requests import ClientRequests
 from meshd.adapters.libp2p.links import Libp2pLinks
 from meshd.adapters.packet_auth import PairwiseMac
+from meshd.adapters.processes import raise_file_limit
 from meshd.adapters.recorder import Recorder
 from meshd.adapters.store import Store
 from meshd.api.routes import control_app
@@ -49,6 +49,7 @@ from meshd.daemon.security import (
     read_trust_policy,
 )
 from meshd.daemon.upset_injector import UpsetInjector, upset_strength
+from meshd.distribution import installed_version
 from meshd.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.jobs.shard_runner import WorkPolicy
 from meshd.node import Node, NodeConfig
@@ -154,6 +155,7 @@ class Daemon:
 
     async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Live. Raises MeshError when the home, the key, the store or an address is unusable."""
+        raise_file_limit()
         with HomeLock(self.home):
             self._assemble()
             try:
@@ -235,7 +237,13 @@ class Daemon:
         python = ".".join(map(str, sys.version_info[:3]))
         clock = self.shared.clock
         header = RecordingHeader(
-            version("meshd"), python, node_config, seed, self.started_at, clock.epoch, clock.speed
+            installed_version(),
+            python,
+            node_config,
+            seed,
+            self.started_at,
+            clock.epoch,
+            clock.speed,
         )
         path = Path(self.config.record).expanduser()
         return Recorder(path, Journal(header), self.config.record_max_mb * MEGABYTE)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import gc
 import logging
 import os
-import resource
 import signal
 import socket
 from collections.abc import Callable
@@ -16,12 +15,12 @@ from typing import TYPE_CHECKING
 import trio
 from msgspec import to_builtins
 
+from meshd.adapters.compiler import compile_kernels
 from meshd.adapters.log_file import LogFile
 from meshd.api.schema import FollowRequest, JsonObject
 from meshd.config import Config
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
-from meshd.kernels import is_warm
-from meshd.routing.warm_up import compile_all, load_compiled
+from meshd.routing.warm_up import load_compiled
 from protocols.errors import MeshError
 
 if TYPE_CHECKING:
@@ -29,6 +28,9 @@ if TYPE_CHECKING:
 
 OnStarted = Callable[[JsonObject], None]
 Tell = Callable[[str], None]
+
+START_STALL_S = 120
+"""How long systemd is to wait for a start after each sign of progress."""
 
 NO_FILES_S = 60.0
 """Between two warnings that no file descriptor is left."""
@@ -49,14 +51,13 @@ def run_daemon(home: Path, config: Config, started: OnStarted, tell: Tell) -> No
     `started` gets the daemon's identity once its control socket answers; `tell` gets lines for
     people. After the first signal a second one kills.
     """
-    if not is_warm():  # a daemon without a sky searches its standing links with them, too
-        # Here, since compiling in the loop's process would hold up its timers.
-        tell("meshd: compiling the router's kernels, once: up to a minute")
-        compile_all()
+
+    def report(line: str) -> None:
+        tell(f"meshd: {line}")
+        notify_systemd(f"EXTEND_TIMEOUT_USEC={START_STALL_S * 1_000_000}")
+
+    compile_kernels(report)  # a daemon without a sky searches its standing links with them, too
     load_compiled(planned=bool(config.constellation or config.catalog))
-    # Each link, client and blob needs a descriptor: take as many as the system grants.
-    _, limit = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (limit, limit))
     logging.getLogger("trio.serve_listeners").addFilter(_NoFilesWarning(tell))
     try:
         trio.run(_main, home, config, started, tell)

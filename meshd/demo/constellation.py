@@ -28,8 +28,6 @@ CITIES = ("London", "Sydney", "New York", "Tokyo", "Sao Paulo", "Johannesburg")
 EPOCH = "2026-01-01T00:58:00Z"
 """Every run has the same sky: half a minute in which several links change."""
 
-LINKS_WITHIN_S = 40.0
-JOB_WITHIN_S = 180.0
 PINGS = 5
 
 Tell = Callable[[str], None]
@@ -93,11 +91,11 @@ class Demo:
 
     async def _show(self, fleet: DaemonFleet, digits: DigitsJob, started: float) -> DemoFacts:
         probe = FleetProbe(fleet)
-        links = await probe.wait_linked(LINKS_WITHIN_S, self.tell)
+        links = await probe.wait_linked(self.tell)
         self.tell(f"{links.up} lasers and ground links up, of {links.planned} planned now")
-        route = await probe.measure("London", "Sydney", PINGS)
+        route = await probe.measure("London", "Sydney", PINGS, self.tell)
         self._tell_route(route)
-        job = await probe.run_job(digits, ("London", "Sydney"), JOB_WITHIN_S, self.tell)
+        job = await probe.run_job(digits, ("London", "Sydney"), self.tell)
         self.tell(
             f"job done in {job.seconds:.1f} s: {job.completed} of {job.shards} shards, "
             f"{job.replaced} reassigned; "

@@ -24,7 +24,6 @@ class DigitsJob:
     held_out: Array
     """Indices of the images that the model was not trained on."""
     shards: int
-    deadline_s: float
     estimate_s: float
 
     def inputs(self) -> list[bytes]:
@@ -53,7 +52,6 @@ def load_digits(folder: Path) -> DigitsJob:
         labels=np.load(folder / "labels.npy", allow_pickle=False),
         held_out=np.load(folder / "held_out.npy", allow_pickle=False),
         shards=job["shards"],
-        deadline_s=job["deadline_s"],
         estimate_s=job["estimate_s"],
     )
 

@@ -24,15 +24,22 @@ from meshd.demo.digits_job import DigitsJob, labels_of
 from meshd.demo.fleet import DaemonFleet
 from meshd.jobs.states import JobStatus, JobView, Phase
 from meshd.routing.answer import route_answer
+from meshd.watchdog import Watchdog
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import Cid, JobId, NodeId
 
 POLL_S = 0.1
+RETRY_S = 1.0
 ANSWER_S = 30.0
 """A computer that is busy with other work takes seconds for each hop of a ping."""
 
+STALL_S = 120.0
+"""A part of the demo fails after so long without progress. How long it takes in all is free."""
+
 JOB = JobId("digits")
+DEADLINE_S = 3_600.0
+"""Of the job: so far off that STALL_S decides."""
 
 
 class LinkFacts(msgspec.Struct, frozen=True):
@@ -105,18 +112,21 @@ class FleetProbe:
 
     # --- links ----------------------------------------------------------------------------------
 
-    async def wait_linked(self, within_s: float, tell: Callable[[str], None]) -> LinkFacts:
+    async def wait_linked(self, tell: Callable[[str], None]) -> LinkFacts:
         """Wait until every contact of the plan that is open now has a link."""
-        started = reported = trio.current_time()
-        while trio.current_time() - started < within_s:
-            planned, up = self._link_counts()
+        started, most = trio.current_time(), 0
+        watchdog = Watchdog(STALL_S, started)
+        while True:
+            (planned, up), now = self._link_counts(), trio.current_time()
             if planned and up == planned:
-                return LinkFacts(planned, up, round(trio.current_time() - started, 2))
-            if trio.current_time() - reported >= 2:
-                reported = trio.current_time()
-                tell(f"linking: {up} of {planned} planned links up")
+                return LinkFacts(planned, up, round(now - started, 2))
+            most = max(most, up)
+            if watchdog.has_stalled(most, now):
+                message = f"{up} of {planned} planned links came up, and no more in {STALL_S:g} s"
+                raise MeshError("links-missing", message)
+            if watchdog.is_report_due(now):
+                tell(f"waiting for links: {up} of {planned} are up")
             await trio.sleep(POLL_S)
-        raise MeshError("links-missing", f"only {up} of {planned} planned links came up")
 
     def _link_counts(self) -> tuple[int, int]:
         """Contacts that are open now between living daemons, and how many have a link."""
@@ -136,7 +146,9 @@ class FleetProbe:
 
     # --- round trips ----------------------------------------------------------------------------
 
-    async def measure(self, source: str, target: str, count: int) -> RouteFacts:
+    async def measure(
+        self, source: str, target: str, count: int, tell: Callable[[str], None]
+    ) -> RouteFacts:
         """The predicted route, and round trips over it, each beside its own prediction."""
         daemon = self.daemons[source]
         plan = daemon.node.router.plan
@@ -148,12 +160,19 @@ class FleetProbe:
         links = LinksApi(daemon.context, ANSWER_S)
         measured: list[float] = []
         predicted: list[float] = []
-        for _ in range(count):
+        watchdog = Watchdog(STALL_S, trio.current_time())
+        while len(measured) < count:
             (ping,) = (await links.ping(PingRequest(target, 1, 0.0))).pings
-            if ping.measured_rtt_ms is None or ping.predicted_rtt_ms is None:
+            if ping.measured_rtt_ms is not None and ping.predicted_rtt_ms is not None:
+                measured.append(ping.measured_rtt_ms)
+                predicted.append(ping.predicted_rtt_ms)
+            else:
+                tell(f"a ping is lost, and sent again: {ping.message or 'no route'}")
+                await trio.sleep(RETRY_S)
+            if watchdog.has_stalled(len(measured), trio.current_time()):
                 raise MeshError(ping.code or "no-route", ping.message or f"no route to {target}")
-            measured.append(ping.measured_rtt_ms)
-            predicted.append(ping.predicted_rtt_ms)
+            if len(measured) < count and watchdog.is_report_due(trio.current_time()):
+                tell(f"waiting for {target}: {len(measured)} of {count} pings are answered")
         excess = [m - p for m, p in zip(measured, predicted, strict=True)]
         return RouteFacts(
             path=route.path,
@@ -169,23 +188,14 @@ class FleetProbe:
     # --- the job --------------------------------------------------------------------------------
 
     async def run_job(
-        self, digits: DigitsJob, ends: tuple[str, str], within_s: float, tell: Callable[[str], None]
+        self, digits: DigitsJob, ends: tuple[str, str], tell: Callable[[str], None]
     ) -> JobFacts:
         """Submit at one end, kill a node that holds shards, read the results at the other end."""
         origin, sink = (self.daemons[end] for end in ends)
         started = trio.current_time()
-        killed, held = "", 0
-        with origin.driver.subscribe(_is_about_job) as reports, trio.move_on_after(within_s):
-            self._submit(digits, origin, sink.identity.node_id)
-            tell(f"job {JOB!r} of {digits.shards} shards submitted at {ends[0]}")
-            while (job := origin.node.scheduler.coordinator.find(JOB)) is None or (
-                job.row.status is JobStatus.RUNNING
-            ):
-                await reports.next()
-                if not killed and job is not None and job.count(Phase.FINISHED) >= 1:
-                    killed, held = self.kill_holder(job, {*ends, *self.gateways(ends)})
-                    if killed:
-                        tell(f"{killed} killed while it held {held} of the shards")
+        self._submit(digits, origin, sink.identity.node_id)
+        tell(f"job {JOB!r} of {digits.shards} shards submitted at {ends[0]}")
+        killed, held = await self._follow_job(ends, tell)
         seconds = round(trio.current_time() - started, 2)
         job = _completed_job(origin)
         outputs = sink.node.scheduler.sink.view()[JOB]
@@ -207,6 +217,30 @@ class FleetProbe:
             cost=_cost(origin),
         )
 
+    async def _follow_job(
+        self, ends: tuple[str, str], tell: Callable[[str], None]
+    ) -> tuple[str, int]:
+        """Wait until the job ends or stalls. At its first result, `kill_holder`: what that says."""
+        origin, watchdog = self.daemons[ends[0]], Watchdog(STALL_S, trio.current_time())
+        killed, held = "", 0
+        with origin.driver.subscribe(_is_about_job) as reports:
+            while True:
+                with trio.move_on_after(RETRY_S):
+                    await reports.next()
+                job, now = origin.node.scheduler.coordinator.find(JOB), trio.current_time()
+                if job is None:
+                    continue
+                finished, delivered = job.count(Phase.FINISHED), job.count(Phase.DELIVERED)
+                stalled = watchdog.has_stalled((finished, delivered), now)
+                if stalled or job.row.status is not JobStatus.RUNNING:
+                    return killed, held
+                if finished and not killed:
+                    killed, held = self.kill_holder(job, {*ends, *self.gateways(ends)})
+                    if killed:
+                        tell(f"{killed} killed while it held {held} of the shards")
+                if watchdog.is_report_due(now):
+                    tell(f"waiting for the job: {delivered} of {len(job.rows)} shards delivered")
+
     def _submit(self, digits: DigitsJob, origin: Daemon, sink: NodeId) -> None:
         def put(data: bytes) -> Cid:
             cid = origin.blobs.put(data)
@@ -219,7 +253,7 @@ class FleetProbe:
             model=put(digits.model),
             shards=tuple(ShardSpec(put(data)) for data in digits.inputs()),
             sink=sink,
-            deadline_s=digits.deadline_s,
+            deadline_s=DEADLINE_S,
             estimate_s=digits.estimate_s,
         )
         origin.driver.post(JobSubmitted(JOB, msgspec.msgpack.encode(spec)))

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 import trio
 
+from meshd.adapters.clock import HeldClock, parse_instant
 from meshd.api.job_schema import ServiceDetail, StartServiceRequest
 from meshd.config import Config
 from meshd.contacts import ContactPlan
@@ -22,6 +23,8 @@ from meshd.daemon.up import first_error
 from meshd.demo.constellation import EPOCH, Tell, start_daemons
 from meshd.demo.fleet import open_fleet
 from meshd.sky import find_city
+from meshd.watchdog import Watchdog
+from meshd.workers.pool import WorkerPool
 from protocols.errors import MeshError
 from protocols.jobspec import RegionSpec
 from protocols.types import HOUR
@@ -32,7 +35,9 @@ EVERY_S = 30.0
 
 RADIUS_KM = 2_500.0
 HAND_OVERS = 5
-WITHIN_S = 180.0
+STALL_S = 120.0
+"""The demo fails after so long without a turn."""
+
 COUNT = 'read n; echo "$((n + 1))"'
 NAME = "count"
 POLL_S = 0.2
@@ -61,11 +66,13 @@ async def _run(place: str, tell: Tell) -> RegionFacts:
     config = Config(
         constellation="iridium", stations=(city,), epoch=EPOCH, speed=SPEED, allow_command=True
     )
-    shared = DaemonEnvironment.for_config(config)
+    clock = HeldClock(parse_instant(EPOCH), SPEED)
+    shared = DaemonEnvironment(clock, WorkerPool())
     async with trio.open_nursery() as nursery, open_fleet(shared) as fleet:
         await nursery.start(shared.pool.run)
-        nursery.start_soon(shared.pool.start_all)
+        await shared.pool.start_all()
         await start_daemons(fleet, config, tell, choose=partial(_passing, region))
+        clock.release()
         services = fleet.daemons[city].api.services
         await services.start(StartServiceRequest(NAME, _turn(region), EVERY_S))
         tell(f"a service counts over {city}, while time runs {SPEED:g} times as fast")
@@ -115,10 +122,11 @@ def _turn(region: RegionSpec) -> dict[str, Any]:
 
 async def _wait_for_hand_overs(services: ServicesApi, tell: Tell) -> ServiceDetail:
     """The service after HAND_OVERS hand-overs, each of which is reported."""
-    count, until = 0, trio.current_time() + WITHIN_S
-    while trio.current_time() < until:
+    count, turns, watchdog = 0, 0, Watchdog(STALL_S, trio.current_time())
+    while not watchdog.has_stalled(turns, trio.current_time()):
         await trio.sleep(POLL_S)
         service = services.get(NAME)
+        turns = service.turns
         for tenure in service.tenures[count:]:
             count += 1
             gap = f" after a gap of {tenure.gap_ms / 1e3:.1f} s" if count > 1 else ""
@@ -126,5 +134,5 @@ async def _wait_for_hand_overs(services: ServicesApi, tell: Tell) -> ServiceDeta
             tell(f"{tenure.node_name} runs the service{gap}; its count is {state}")
         if count > HAND_OVERS:
             return service
-    message = f"{count} satellites ran the service in {WITHIN_S:g} s; is this computer busy?"
+    message = f"{count} satellites ran the service, then none for {STALL_S:g} s"
     raise MeshError("too-few-hand-overs", message)

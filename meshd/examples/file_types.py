@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import importlib.util
 import json
+import sys
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -72,7 +73,7 @@ def load_file_types() -> FileTypes:
     folder = Path(package.origin).parent if package and package.origin else None
     models = sorted(folder.glob("models/standard_v3_*/model.onnx")) if folder else []
     if folder is None or not models:
-        message = "the model comes with the magika package; install it: pip install magika"
+        message = f"the model comes with the magika package: {sys.executable} -m pip install magika"
         raise MeshError("magika-missing", message)
     kinds = json.loads((folder / "config" / "content_types_kb.min.json").read_text())
     return FileTypes(

@@ -7,15 +7,19 @@ disk. Floating point stays as written (no fastmath), so that all processors deci
 
 from __future__ import annotations
 
-import hashlib
+import pkgutil
 import sys
 from collections.abc import Callable
-from pathlib import Path
+from importlib import import_module
 from typing import Any, TypeVar, cast
 
-from numba import config, njit
+from numba import njit
+
+from meshd.kernels.cache import KernelCache
 
 F = TypeVar("F", bound=Callable[..., Any])
+
+_KERNELS: dict[str, Any] = {}
 
 
 def kernel(function: F) -> F:
@@ -42,10 +46,20 @@ def part(function: F) -> F:
     return _compiled(function, _nrt=False, forceinline=True)
 
 
+def all_kernels() -> dict[str, Any]:
+    """Numba's dispatcher of each kernel, by `module.function`."""
+    for module in pkgutil.iter_modules(__path__, f"{__name__}."):
+        import_module(module.name)
+    return _KERNELS
+
+
 def _compiled(function: F, **how: bool) -> F:
     compile_as: Callable[..., Any] = njit
-    written = compile_as(cache=True, nogil=True, fastmath=False, error_model="numpy", **how)
-    return cast(F, written(function))
+    dispatcher = compile_as(nogil=True, fastmath=False, error_model="numpy", **how)(function)
+    name = f"{function.__module__.rpartition('.')[2]}.{function.__name__}"
+    dispatcher._cache = KernelCache(name)
+    _KERNELS[name] = dispatcher
+    return cast(F, dispatcher)
 
 
 def _without_blas() -> None:
@@ -62,41 +76,4 @@ def _without_blas() -> None:
         del sys.modules["scipy.linalg"]
 
 
-def _keep_by_sources() -> None:
-    """Cache machine code in a folder named by a hash of all kernels' sources.
-
-    Numba checks a kernel's own file alone, and would use a caller's old code after its callee in
-    another file has changed.
-    """
-    here = Path(__file__).parent
-    digest = hashlib.sha256()
-    for source in sorted(here.glob("*.py")):
-        digest.update(source.read_bytes())
-    for home in (here / "__pycache__", Path.home() / ".cache" / "meshd" / "kernels"):
-        folder = home / digest.hexdigest()[:16]
-        try:
-            folder.mkdir(parents=True, exist_ok=True)
-            (folder / ".keep").touch()
-        except OSError:
-            continue  # no permission to write
-        config.CACHE_DIR = str(folder)  # type: ignore[attr-defined]
-        return
-
-
-def is_warm() -> bool:
-    """Whether all kernels have been compiled here, as their sources are now."""
-    folder = config.CACHE_DIR  # type: ignore[attr-defined]
-    return bool(folder) and (Path(folder) / _WARM).exists()
-
-
-def mark_warm() -> None:
-    """Record that all kernels have been compiled, where there is a cache."""
-    folder = config.CACHE_DIR  # type: ignore[attr-defined]
-    if folder:
-        (Path(folder) / _WARM).touch()
-
-
-_WARM = "warm"
-
 _without_blas()
-_keep_by_sources()

@@ -1,20 +1,18 @@
-"""Compiles all kernels before a command or a daemon waits for them.
+"""Calls all kernels once, so that no daemon waits for the compiler while its clock runs.
 
 Numba compiles a kernel at its first call and caches the machine code on disk. All of them take up
-to a minute, so it is done when meshd is set up, or by a daemon before it starts. Each process then
+to a minute, so `meshd/adapters/compiler.py` does it at installation or first use. Each process then
 loads what it needs.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
-from multiprocessing import get_context
 
 import numpy as np
 
 from meshd.contacts import ContactPlan, LinkPolicy, build_plan, plan_from_contacts, policy_for
 from meshd.contacts.plan_builder import update_plan
-from meshd.kernels import mark_warm
 from meshd.kernels.graph import snapshot_at
 from meshd.kernels.next_hops import all_next_hops
 from meshd.routing.earliest_arrival import earliest_arrival, earliest_arrival_at
@@ -26,6 +24,8 @@ from meshd.routing.timeline import timeline_of
 from meshd.sky import WALKER_EPOCH, Elements, find_city, sky_from_catalog, sky_from_preset
 from meshd.sky.elements import make_catalog
 from meshd.sky.sky import Kind
+from meshd.sky.sources import sky_from_constellation
+from meshd.sky.tables import Segment, Tables
 from protocols.types import MILLISECOND, MINUTE, NodeId
 
 WINDOW = (WALKER_EPOCH, WALKER_EPOCH + 2 * MINUTE)
@@ -34,20 +34,12 @@ WINDOW = (WALKER_EPOCH, WALKER_EPOCH + 2 * MINUTE)
 
 def compile_all() -> None:
     """Call every kernel that plans and routes are made with, once, on a small sky."""
-    _warm_routes(_warm_plans())
-    mark_warm()
+    _warm_routes(compile_plans())
+    _warm_tables()
 
 
-def compile_all_parallel() -> None:
-    """`compile_all` by two processes: one starts with routes, the other with plans."""
-    other = get_context("spawn").Process(target=_warm_routes_alone)
-    other.start()
-    _warm_plans()
-    other.join()
-    compile_all()  # finds nearly everything on disk
-
-
-def _warm_plans() -> ContactPlan:
+def compile_plans() -> ContactPlan:
+    """The kernels of plans: about half of the work."""
     sky = sky_from_preset("iridium", [find_city("London"), find_city("Sydney")])
     policy = replace(policy_for(sky), sun_exclusion_deg=1.0, slew_max_deg_s=1.0)
     for isl in ("fitted", "plus-grid"):
@@ -66,11 +58,24 @@ def _warm_update(policy: LinkPolicy) -> None:
     update_plan(build_plan(sky, policy, *WINDOW), 0, replace(row[0], mean_anomaly_deg=1.0))
 
 
-def _warm_routes_alone() -> None:
+def compile_routes() -> None:
+    """The kernels of routes and ephemerides, without waiting for those of plans."""
     contacts = [(site, site + 1, *WINDOW) for site in range(3)]
     kinds: tuple[Kind, ...] = ("ground", "satellite", "satellite", "ground")
     names = ("London", "one", "other", "Sydney")
     _warm_routes(plan_from_contacts(kinds, contacts, MILLISECOND, names=names))
+    _warm_tables()
+
+
+def _warm_tables() -> None:
+    """An ellipse, and an ephemeris of two hours of it."""
+    instants = WALKER_EPOCH + MINUTE * np.arange(120, dtype=np.int64)
+    sky = sky_from_constellation("D:900/600/0:53:1/1/0").sky
+    states = np.concatenate(sky.states_at(instants), axis=2)[:, 0]
+    segment = Segment("one", instants, states, WALKER_EPOCH, int(instants[-1]), "hermite", 5, "")
+    tables = Tables.of([segment])
+    tables.states(instants)
+    tables.orbits(instants)
 
 
 def _warm_routes(plan: ContactPlan) -> None:
@@ -104,7 +109,3 @@ def load_compiled(*, planned: bool) -> None:
     london, sydney = plan.index_of("London"), plan.index_of("Sydney")
     assert earliest_arrival_at(plan, london, start, EMPTY, sydney).path(sydney)
     earliest_arrival(plan, london, start, standing)
-
-
-if __name__ == "__main__":
-    compile_all_parallel()

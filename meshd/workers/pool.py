@@ -28,6 +28,7 @@ from typing import TYPE_CHECKING, TypeAlias
 import trio
 
 from meshd.adapters.blob_store import BlobStore, name_file
+from meshd.adapters.processes import usable_cores
 from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished, ShardLogged
 from meshd.workers.pipe import Assignment
 from meshd.workers.process import WorkerProcess
@@ -134,7 +135,7 @@ class WorkerPool:
         scratch: Path | None = None,
         busy: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext,
     ) -> None:
-        self.size = size or _processors()
+        self.size = size or usable_cores()
         self._busy = busy
         self.queue_max = queue_max
         self._scratch = scratch
@@ -233,12 +234,6 @@ class WorkerPool:
             # The next shard tries again, and reports a failure.
             self._start_failure = _worker_failure(error)
         self._started.unpark_all()
-
-
-def _processors() -> int:
-    if hasattr(os, "sched_getaffinity"):  # Linux: those this process may use, not all there are
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
 
 
 def _worker_failure(error: MeshError | OSError) -> MeshError:

@@ -17,13 +17,17 @@ import psutil
 import trio
 
 import meshd
+from meshd.adapters.processes import processor_seconds
 from meshd.core import RunShard, ShardFinished
+from meshd.watchdog import Watchdog
 from meshd.workers.child import limits
 from meshd.workers.child.run_folder import RUN_FOLDER, RunFolder
 from meshd.workers.pipe import READY, Assignment, encode_message, take_answer
 from protocols.errors import MeshError
 
-START_S = 30.0
+STALL_S = 30.0
+"""A worker that gets no processor time for so long while it starts is given up."""
+
 _GRACE_S = 2.0
 _TAIL_BYTES = 500
 
@@ -67,13 +71,21 @@ class WorkerProcess:
                 env=_environment(self.folder),
                 start_new_session=True,
             )
-        with trio.move_on_after(START_S):
-            answer = await self.receive()
-            self._ready = answer.code == READY
+        self._ready = await self._wait_ready(self._process.pid)
         if not self._ready:
             await self.kill()
-            message = f"a worker was not ready within {START_S:.0f} s; is this machine overloaded?"
+            message = f"a worker's start stood still for {STALL_S:g} s; is this machine overloaded?"
             raise MeshError("crashed", message)
+
+    async def _wait_ready(self, pid: int) -> bool:
+        watchdog, used_s = Watchdog(STALL_S, trio.current_time()), 0.0
+        while not watchdog.has_stalled(used_s, trio.current_time()):
+            with trio.move_on_after(STALL_S) as waiting:
+                answer = await self.receive()
+            if not waiting.cancelled_caught:
+                return answer.code == READY
+            used_s = processor_seconds(pid)
+        return False
 
     async def send(self, assignment: Assignment) -> None:
         """Set it to work. Raises MeshError "crashed"."""
@@ -223,7 +235,7 @@ def _kill_tree(process: trio.Process) -> None:
         descendants = psutil.Process(process.pid).children(recursive=True)
     except (psutil.Error, OSError):  # out of file descriptors: its process group has to do
         descendants = []
-    with contextlib.suppress(ProcessLookupError):
+    with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS: it has just ended
         os.killpg(process.pid, signal.SIGKILL)
     for descendant in descendants:
         with contextlib.suppress(psutil.Error):

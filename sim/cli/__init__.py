@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import sys
-from importlib.metadata import version
-from typing import Annotated
+from typing import Annotated, Any
 
 import typer
+from typer.core import TyperCommand
 
+from meshd.adapters.compiler import compile_kernels
+from meshd.distribution import installed_version
 from sim.cli import compare, judge, plot, replay, run, scenarios, swarm, sweep, trace
 from sim.cli.output import EXIT_INTERRUPTED
 
@@ -18,25 +20,28 @@ app = typer.Typer(
     pretty_exceptions_enable=False,
 )
 
-for command in (
-    run.run,
-    sweep.sweep,
-    compare.compare_,
-    plot.plot,
-    swarm.swarm,
-    swarm.shrink,
-    judge.judge,
-    trace.trace,
-    replay.replay,
-    scenarios.list_,
-    scenarios.metrics,
+
+class _Simulating(TyperCommand):
+    """A command that runs nodes: their kernels are compiled first, once for all its processes."""
+
+    def invoke(self, ctx: Any) -> Any:
+        compile_kernels(lambda line: typer.echo(f"meshsim: {line}", err=True))
+        return super().invoke(ctx)
+
+
+for section, kind, commands in (
+    ("Run experiments", _Simulating, (run.run, sweep.sweep, judge.judge)),
+    ("Read results", None, (compare.compare_, plot.plot, trace.trace)),
+    ("Find bugs", _Simulating, (swarm.swarm, swarm.shrink, replay.replay)),
+    ("Look up", None, (scenarios.list_, scenarios.metrics)),
 ):
-    app.command(command.__name__.rstrip("_"))(command)
+    for command in commands:
+        app.command(command.__name__.rstrip("_"), cls=kind, rich_help_panel=section)(command)
 
 
 def _show_version(wanted: bool) -> None:
     if wanted:
-        typer.echo(f"meshsim {version('meshd')}")
+        typer.echo(f"meshsim {installed_version()}")
         raise typer.Exit
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shlex
 import time
 from collections.abc import Iterator, Sequence
@@ -17,6 +16,7 @@ from rich.progress import BarColumn, MofNCompleteColumn, TextColumn, TimeRemaini
 from rich.progress import Progress as Bar
 from rich.table import Table
 
+from meshd.adapters.processes import usable_cores
 from protocols.errors import InputError, MeshError
 from sim.cli.options import DriverOption, JsonOption, ScenarioArgument
 from sim.cli.output import EXIT_INTERRUPTED, EXIT_UNMET, EXIT_USAGE, fail
@@ -89,7 +89,7 @@ def sweep(
             raise InputError("bad-options", "give --jobs or --dask: a cluster has its own workers")
         prepared = _prepare(scenario, driver, seeds, changes or [])
         folder = out or default_sweep_folder(prepared.plan.scenario, driver)
-        workers = DaskWorkers(dask) if dask else LocalWorkers(jobs or os.cpu_count() or 1)
+        workers = DaskWorkers(dask) if dask else LocalWorkers(jobs or usable_cores())
         with _progress() as report:
             summary = run_sweep(prepared._replace(folder=folder), workers, report)
         _write_report(folder)

@@ -21,6 +21,7 @@ import msgspec
 import trio
 from msgspec.structs import replace
 
+from meshd.adapters.processes import usable_cores
 from meshd.daemon.up import first_error
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, PacketId
@@ -159,7 +160,7 @@ class RealMesh(DaemonMesh):
             raise MeshError("fell-behind", self._behind(at))
 
     def _behind(self, at: Instant) -> str:
-        speed, processes, cores = self.clock.speed, len(self.groups), os.cpu_count() or 1
+        speed, processes, cores = self.clock.speed, len(self.groups), usable_cores()
         more = f" --processes {cores}," if processes < cores else ""
         return (
             f"{(at - self.start) / SECOND:.0f} s after the start this computer was"

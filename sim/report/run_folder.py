@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from meshd.distribution import installed_version
 from protocols.errors import InputError
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.result import RunResult
@@ -98,7 +99,9 @@ def digest_of(document: ScenarioFile) -> str:
 
 def versions() -> dict[str, str]:
     """Versions that results may depend on."""
-    packages = {name: version(name) for name in ("meshd", "numpy", "msgspec")}
+    packages = {"meshd": installed_version()} | {
+        name: version(name) for name in ("numpy", "msgspec")
+    }
     return {**packages, "python": platform.python_version(), "machine": platform.machine()}
 
 

@@ -7,11 +7,11 @@ import tempfile
 import time
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
-from importlib.metadata import version
 from pathlib import Path, PurePath
 
 import msgspec
 
+from meshd.distribution import installed_version
 from protocols.errors import MeshError
 from sim.experiment import DriverName, prepare, run_experiment
 from sim.invariants.checker import Violation
@@ -46,7 +46,7 @@ class Trial(msgspec.Struct, frozen=True):
 
     def is_done(self, record: RunRecord) -> bool:
         """Whether a record is of this run: same scenario, seed, driver and version."""
-        ours = (self.digest, self.seed, self.driver, version("meshd"))
+        ours = (self.digest, self.seed, self.driver, installed_version())
         return ours == (record.digest, record.seed, record.driver, record.versions.get("meshd"))
 
 

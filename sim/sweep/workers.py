@@ -1,16 +1,17 @@
-"""Carries out trials in local processes, or on a Dask cluster (`pip install 'meshd[dask]'`)."""
+"""Carries out trials in local processes, or on a Dask cluster."""
 
 from __future__ import annotations
 
 import multiprocessing
 import signal
+import sys
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from concurrent.futures import ProcessPoolExecutor, as_completed
 from contextlib import contextmanager
 from importlib import import_module
-from importlib.metadata import version
 from typing import Any, Protocol, TypeAlias
 
+from meshd.distribution import installed_version
 from protocols.errors import InputError
 from sim.sweep.trial import Trial, TrialResult, decode_result, run_trial
 
@@ -55,7 +56,7 @@ class DaskWorkers:
         try:
             distributed: Any = import_module("distributed")
         except ImportError:
-            message = "--dask needs the extra: pip install 'meshd[dask]'"
+            message = f"--dask needs Dask: {sys.executable} -m pip install distributed"
             raise InputError("dask-missing", message) from None
         try:
             client = distributed.Client(self._address, timeout=CONNECT_S, set_as_default=False)
@@ -83,19 +84,14 @@ def _results(pending: dict[Any, Trial], finished: Iterable[Any]) -> Iterator[Fin
 
 
 def _check_versions(client: Any) -> None:
-    versions: dict[str, str] = client.run(worker_version, on_error="return")
+    versions: dict[str, str] = client.run(installed_version, on_error="return")
     if not versions:
         raise InputError("dask-no-workers", "the Dask scheduler has no workers")
-    ours = version("meshd")
+    ours = installed_version()
     wrong = [f"{name}: {other}" for name, other in sorted(versions.items()) if other != ours]
     if wrong:
         message = f"every worker needs meshd {ours}, but {'; '.join(wrong)}"
         raise InputError("dask-version", message)
-
-
-def worker_version() -> str:
-    """The version of meshd that a worker has installed."""
-    return version("meshd")
 
 
 @contextmanager

@@ -19,7 +19,7 @@ from meshd.api import http, socket_path
 from meshd.api.http import Download
 from meshd.api.routes import Handler, Operation, control_app
 from meshd.api.server import serve_control_socket
-from meshd.api.socket_path import PATH_BYTES_MAX, choose_socket, find_socket
+from meshd.api.socket_path import choose_socket, find_socket
 from meshd.daemon.api import OPERATIONS
 from protocols.errors import InputError, MeshError, NotFound
 
@@ -117,10 +117,10 @@ async def test_home_too_long_for_a_socket_points_to_a_short_one(
     monkeypatch.delenv("XDG_RUNTIME_DIR", raising=False)
     home = tmp_path / ("long-" * 30)
     home.mkdir()
-    assert len(str(home / "api.sock")) > PATH_BYTES_MAX
+    assert len(str(home / "api.sock")) > 107
     async with serving(home, FakeBackend()) as client:
         path = find_socket(home)
-        assert len(str(path)) <= PATH_BYTES_MAX
+        assert len(str(path)) <= 103
         assert stat.S_IMODE(path.parent.stat().st_mode) == 0o700
         assert (await client.get("/v1/id")).json() == {}
     assert not path.exists()
@@ -134,7 +134,7 @@ def test_a_runtime_folder_that_others_can_read_is_refused(
     (runtime / "meshd").mkdir(parents=True)
     (runtime / "meshd").chmod(0o755)
     monkeypatch.setenv("XDG_RUNTIME_DIR", str(runtime))
-    monkeypatch.setattr(socket_path, "PATH_BYTES_MAX", len(str(runtime)) + 33)
+    monkeypatch.setattr(socket_path, "fits_a_socket", lambda path: runtime in path.parents)
     home = tmp_path / ("long-" * 30)
     home.mkdir()
     with pytest.raises(MeshError) as caught:

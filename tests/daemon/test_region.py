@@ -7,11 +7,13 @@ from pathlib import Path
 import trio
 from msgspec.structs import replace
 
+from meshd.adapters.clock import HeldClock, parse_instant
 from meshd.api.job_schema import AskServiceRequest, StartServiceRequest
 from meshd.config import Config
 from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.planner import plan_source_of
 from meshd.demo.fleet import open_fleet
+from meshd.workers.pool import WorkerPool
 
 WITHIN_S = 90.0
 RING = Config(
@@ -33,7 +35,8 @@ COUNT = {
 
 
 async def test_a_counting_service_is_handed_over_and_never_counts_back(tmp_path: Path) -> None:
-    shared, source = DaemonEnvironment.for_config(RING), plan_source_of(RING)
+    clock = HeldClock(parse_instant(RING.epoch), RING.speed)
+    shared, source = DaemonEnvironment(clock, WorkerPool()), plan_source_of(RING)
     assert source is not None
     async with trio.open_nursery() as nursery, open_fleet(shared, tmp_path) as fleet:
         await nursery.start(shared.pool.run)
@@ -41,7 +44,9 @@ async def test_a_counting_service_is_handed_over_and_never_counts_back(tmp_path:
         home = await fleet.start("London", replace(RING, city="London", slots=0), source)
         for name in ("s-1-11", "s-1-10", "s-1-9", "s-1-8"):
             await fleet.start(name, replace(RING, satellite=name), source)
+        await shared.pool.start_all()
         fleet.load_presences()
+        clock.release()
         services, counted = home.api.services, [0]
         await services.start(StartServiceRequest("count", COUNT, 20.0))
         answer = await services.ask("count", AskServiceRequest("more", WITHIN_S))

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from base64 import b64decode
-from importlib.metadata import version
 from pathlib import Path
 
 import pytest
 
 from meshd.api.schema import MailRequest
+from meshd.distribution import installed_version
 from tests.daemon.conftest import open_daemons
 from tests.daemon.earlier_release import BOB, BOOTSTRAP_ADDRESS, STORES, restore
 
@@ -30,4 +30,4 @@ async def test_nothing_of_an_earlier_release_is_lost(release: str, tmp_path: Pat
 
 def test_there_is_a_store_of_this_release() -> None:
     """`python -m tests.daemon.earlier_release VERSION` writes it."""
-    assert version("meshd") in VERSIONS
+    assert installed_version() in VERSIONS

@@ -21,7 +21,7 @@ def test_a_service_is_handed_over_with_its_state(monkeypatch: pytest.MonkeyPatch
 def test_each_failure_is_one_error(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(NotFound):
         trio.run(region.region_demo, "Londn", lambda line: None)
-    monkeypatch.setattr(region, "WITHIN_S", 0.0)
+    monkeypatch.setattr(region, "STALL_S", 0.0)
     with pytest.raises(MeshError) as missed:
         trio.run(region.region_demo, "London", lambda line: None)
     assert missed.value.code == "too-few-hand-overs"

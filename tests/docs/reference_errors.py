@@ -488,7 +488,7 @@ CODES: dict[str, dict[str, tuple[str, str]]] = {
             "name two folders, or a sweep of several settings",
         ),
         "simulated-time-over": ("the run is longer than simulated time can be", "shorten it"),
-        "dask-missing": ("Dask is not installed", "`pip install 'meshd[dask]'`"),
+        "dask-missing": ("Dask is not installed", "`pip install distributed`"),
         "dask-unreachable": ("no Dask scheduler answers there", "check the address"),
         "dask-no-workers": ("the Dask scheduler has no workers", "start some"),
         "dask-version": ("workers have another version of meshd", "install the same everywhere"),

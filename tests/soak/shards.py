@@ -13,7 +13,7 @@ from wasmtime import wat2wasm
 from meshd.config import Config
 from meshd.core import BlobStored, JobSubmitted
 from meshd.daemon.daemon import Daemon
-from meshd.demo.constellation import CITIES, EPOCH, LINKS_WITHIN_S, start_daemons
+from meshd.demo.constellation import CITIES, EPOCH, start_daemons
 from meshd.demo.measurements import FleetProbe
 from meshd.jobs.states import JobStatus, JobView, Phase
 from protocols.jobspec import JobSpec, ShardSpec
@@ -77,7 +77,7 @@ async def _run(count: int, folder: Path, tell: Callable[[str], None]) -> Shards:
     async with open_daemons(config, folder) as fleet:
         await start_daemons(fleet, config, tell)
         mesh = FleetProbe(fleet)
-        await mesh.wait_linked(LINKS_WITHIN_S, tell)
+        await mesh.wait_linked(tell)
         home, started = fleet.daemons[HOME], trio.current_time()
         _submit(home, count)
         killed, held, reported_at = "", 0, started

@@ -24,7 +24,7 @@ PURE = tuple(
 )
 TOP_LEVEL = {
     *(".ci", ".gitignore", "CONTRIBUTING.md", "LICENSE", "Makefile", "README.md", "docs"),
-    *("meshd", "protocols", "pyproject.toml", "requirements.lock", "sim", "tests"),
+    *("install.lock", "meshd", "protocols", "pyproject.toml", "requirements.lock", "sim", "tests"),
 }
 
 
@@ -35,7 +35,9 @@ def test_source_keeps_the_rules(path: Path) -> None:
     assert rules.offences(path.read_text(encoding="utf-8"), pure=pure) == []
 
 
-@pytest.mark.parametrize("name", ["requirements.lock", "tests/interop/package-lock.json"])
+@pytest.mark.parametrize(
+    "name", ["requirements.lock", "install.lock", "tests/interop/package-lock.json"]
+)
 def test_lock_names_no_place(name: str) -> None:
     assert list(rules.urls((ROOT / name).read_text())) == []
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 from collections import Counter
-from importlib.metadata import version
 from statistics import median
 
 from msgspec.structs import asdict
@@ -25,6 +24,7 @@ from meshd.api.schema import (
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.power import own_supply, reserve_of, sunlight_at
 from meshd.daemon.security import trust_status
+from meshd.distribution import installed_version
 from meshd.forwarding.neighbours import Neighbour
 from meshd.jobs.shard_runner import RunState
 from meshd.jobs.states import JobStatus
@@ -51,7 +51,7 @@ class NodesApi:
             id=context.me,
             name=self._node.config.name,
             site=context.site,
-            version=version("meshd"),
+            version=installed_version(),
             home=str(context.home),
             pid=os.getpid(),
             addresses=list(self._addresses),

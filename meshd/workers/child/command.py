@@ -52,13 +52,14 @@ def run(shard: RunShard, folder: RunFolder, target: Path) -> None:
 
 
 def kill_descendants() -> None:
-    """Kill and reap all descendants of this process, which also adopts their orphans."""
+    """Kill and reap all descendants of this process, which on Linux also adopts their orphans."""
     me = psutil.Process()
     for _ in range(_SWEEPS_MAX):
         descendants = me.children(recursive=True)
         if not descendants:
             return
         for process in descendants:
+            _kill_group(process.pid)
             with contextlib.suppress(psutil.Error):
                 process.kill()
         time.sleep(_SWEEP_S)
@@ -80,7 +81,15 @@ def _spawn(shard: RunShard, folder: Path, stdin: int, stdout: int, stderr: int) 
         # Safe here: the only other thread of this process is blocked in read(2).
         preexec_fn=lambda: limits.apply(rlimits),
     )
-    return process.wait()
+    status = process.wait()
+    _kill_group(process.pid)
+    return status
+
+
+def _kill_group(leader: int) -> None:
+    """It has the background processes of a command, also where no worker can adopt them (macOS)."""
+    with contextlib.suppress(ProcessLookupError, PermissionError):
+        os.killpg(leader, signal.SIGKILL)
 
 
 def _reason(status: int) -> str:

@@ -46,8 +46,9 @@ def prepare_process() -> None:
 
 def environment(folder: Path) -> dict[str, str]:
     """The variables of a program whose files are in `folder`: none of the daemon's own."""
+    homebrew = "/opt/homebrew/bin:" if sys.platform == "darwin" else ""
     return {
-        "PATH": "/usr/local/bin:/usr/bin:/bin",
+        "PATH": f"{homebrew}/usr/local/bin:/usr/bin:/bin",
         "LANG": "C.UTF-8",
         "HOME": str(folder),
         "TMPDIR": str(folder),
@@ -93,8 +94,9 @@ def for_command(shard: RunShard) -> dict[int, int]:
     Processes are not limited: RLIMIT_NPROC counts all of the user's, the daemon's included.
     """
     cores = os.cpu_count() or 1
-    return {
-        resource.RLIMIT_DATA: shard.memory_bytes,
+    # macOS refuses a limit below what a process has mapped: on arm64 384 GiB from its start.
+    data = {resource.RLIMIT_DATA: shard.memory_bytes} if sys.platform == "linux" else {}
+    return data | {
         resource.RLIMIT_FSIZE: shard.output_bytes_max + 1,  # one more shows that it was too much
         resource.RLIMIT_CPU: (shard.wall_ns * cores) // SECOND + 1,
         resource.RLIMIT_NOFILE: FILES_MAX,

@@ -1,0 +1,87 @@
+"""Compiles the kernels at first use, with progress, before any clock runs.
+
+`python -m meshd.adapters.compiler` does it at installation.
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
+
+from meshd.adapters.processes import usable_cores
+from meshd.kernels import all_kernels
+from meshd.kernels.cache import cache_folder, cache_roots, cached_kernels, is_warm, mark_warm
+from meshd.routing import warm_up
+from meshd.watchdog import REPORT_S
+
+
+def compile_kernels(report: Callable[[str], None]) -> None:
+    """Return once no kernel is left to compile. `report` gets lines for people meanwhile."""
+    if is_warm():
+        return
+    if cache_folder() is None:
+        report(
+            "warning: every start compiles the kernels, since no cache can be written to "
+            f"{' or '.join(map(str, cache_roots()))}; name a folder in NUMBA_CACHE_DIR"
+        )
+    report("compiling the kernels for this processor: about a minute of its time")
+    with _progress(report):
+        if cache_folder() is not None:
+            _compile_in_children()
+        warm_up.compile_all()  # loads what they have cached, and compiles the rest
+    if cached_kernels() >= all_kernels().keys():  # not on a full disk
+        mark_warm()
+    report("the kernels are compiled")
+
+
+def _compile_in_children() -> None:
+    """Other processes use a second core, end at once on Ctrl-C, and give their memory back."""
+    halves = (warm_up.compile_plans, warm_up.compile_routes)
+    with ExitStack() as stack:
+        children = []
+        for part in halves if usable_cores() > 1 else (warm_up.compile_all,):
+            code = f"from {part.__module__} import {part.__name__} as part; part()"
+            command = [sys.executable, "-P", "-c", code]
+            children.append(
+                stack.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL))
+            )
+            stack.callback(children[-1].kill)
+        for child in children:
+            child.wait()
+
+
+@contextmanager
+def _progress(report: Callable[[str], None]) -> Iterator[None]:
+    """Report the number of compiled kernels when it has grown, at most every REPORT_S."""
+    kernels, ended = all_kernels(), threading.Event()
+
+    def watch() -> None:
+        reported = 0
+        while not ended.wait(REPORT_S):
+            loaded = {name for name, kernel in kernels.items() if kernel.signatures}
+            count = len(loaded | cached_kernels())
+            if count > reported:
+                reported = count
+                report(f"compiling the kernels: {count} of {len(kernels)}")
+
+    watcher = threading.Thread(target=watch)
+    watcher.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        watcher.join()
+
+
+def _write(line: str) -> None:
+    sys.stderr.write(f"meshd: {line}\n")
+
+
+if __name__ == "__main__":
+    try:
+        compile_kernels(_write)
+    except KeyboardInterrupt:
+        sys.exit(130)
