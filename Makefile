@@ -12,10 +12,11 @@ PYTHON ?=
 VENV ?= .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
-PYTEST := $(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder
+# Three workers suit two cores: a third of the time of tests is waiting for daemons.
+PYTEST := OPENBLAS_NUM_THREADS=1 $(BIN)/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder
 JS := tests/interop/node_modules/.package-lock.json
 
-.PHONY: help setup install uninstall run test check bench sim lock clean swarm mutants soak long interop docs
+.PHONY: help setup install uninstall run test test-long test-macos check bench sim lock clean swarm mutants soak long interop docs
 
 help: ## List the targets
 	awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-10s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
@@ -105,8 +106,14 @@ uninstall: ## Remove what make install has put into PREFIX; homes of daemons sta
 run: setup ## The demo: a constellation of daemons, a route, a job that loses a satellite
 	$(BIN)/meshd demo
 
-test: setup ## Run all tests, two files at a time (ARGS='-k custody' for some)
-	$(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder $(ARGS)
+test: setup ## The tests, without the long ones (ARGS='-k custody' for some)
+	$(PYTEST) -m 'not long' $(ARGS)
+
+test-long: setup ## The long tests: real time, large skies, installations, the manual's commands
+	$(PYTEST) -m long $(ARGS)
+
+test-macos: setup ## make test under an imitation of macOS
+	PYTHONPATH="$$PWD/tests/macos/imitation" $(PYTEST) -m 'not long' $(ARGS)
 
 interop: setup $(JS) ## A js-libp2p peer and daemons talk (needs node 20 and npm)
 	$(BIN)/python -m pytest tests/interop $(ARGS)
@@ -143,7 +150,7 @@ mutants: setup ## Every planted bug must be caught by the swarm within 200 seeds
 soak: setup ## Real daemons under churn and kills (ARGS='--minutes 5 --kills 20' for a short form)
 	$(BIN)/python -m tests.soak $(ARGS)
 
-long: setup ## All bundled experiments, 5,000 seeds of the swarm, the mutants, two drivers compared
+long: test-long ## test-long, all bundled experiments, 5,000 seeds, the mutants, two drivers compared
 	$(BIN)/python -m tests.experiments
 	MESHD_PARITY_SEEDS=50 $(BIN)/python -m pytest -n 2 tests/parity
 	$(BIN)/meshsim swarm --seeds 5000 --jobs 2

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import gc
 import os
 import signal
+import sys
 
 import pytest
 from hypothesis import settings
@@ -20,7 +22,22 @@ settings.load_profile("meshd")
 # test starts and interrupts.
 signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# For tests of what happens to shards once a node is found for them.
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    needs = item.get_closest_marker("linux")
+    if needs and (sys.platform != "linux" or "MACOS_PLAYED" in os.environ):
+        pytest.skip(f"needs Linux: {needs.args[0]}")
+
+
+def pytest_collection() -> None:
+    gc.disable()
+
+
+def pytest_collection_finish() -> None:
+    """All modules and tests stay to the end: the collector need not look through them each time."""
+    gc.freeze()
+    gc.set_threshold(20_000)
+    gc.enable()
 
 
 @pytest.fixture

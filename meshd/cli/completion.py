@@ -29,9 +29,10 @@ Shell = Annotated[
 def completion(shell: Shell) -> None:
     """Print the script that completes commands in a shell.
 
-    It completes options too, and the nodes, jobs, services and blobs that the daemon knows.
+    It completes options too, and the nodes, jobs, services and blobs that the daemon knows. For
+    ~/.bashrc: eval "$(meshd completion bash)"
 
-    Example: eval "$(meshd completion bash)"
+    Example: meshd completion fish | source
     """
     script = get_completion_script(prog_name="meshd", complete_var="_MESHD_COMPLETE", shell=shell)
     typer.echo(script)

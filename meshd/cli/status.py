@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from pathlib import Path
 from typing import Annotated, Any
 
 import typer
@@ -144,7 +145,8 @@ def id_(
 ) -> None:
     """Show the node's id and addresses.
 
-    Without a running daemon it is the id alone.
+    Without a running daemon it is the id alone. A new home gets its key here, so that an operator
+    can sign a certificate before the first start.
 
     Example: meshd id
     """
@@ -152,18 +154,28 @@ def id_(
     try:
         answer = client.get("/v1/id")
     except MeshError as error:
-        key = client.home / "identity.key"
-        if error.code != "no-daemon" or address or not key.exists():
+        if error.code != "no-daemon" or address or client.remote:
             raise
-        from meshd.adapters.identity import load
-
-        answer = {"id": load(key).node_id, "addresses": []}
+        answer = {"id": _id_of(client.home), "addresses": []}
     if json:
         print_json(answer)
     elif address:
         typer.echo(answer["addresses"][0])
     else:
         typer.echo("\n".join([answer["id"], *answer["addresses"]]))
+
+
+def _id_of(home: Path) -> str:
+    from meshd.adapters.home_lock import HomeLock
+    from meshd.adapters.identity import load, load_or_create
+
+    key = home / "identity.key"
+    if key.exists():
+        return load(key).node_id
+    with HomeLock(home):
+        node = load_or_create(key).node_id
+    print_status(f"made a new key in {home}")
+    return node
 
 
 def peers(home: Home = None, json: Json = False) -> None:

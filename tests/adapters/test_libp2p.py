@@ -29,6 +29,7 @@ from meshd.adapters.libp2p.stream import LinkLimits
 from meshd.core import FrameReceived, LinkDown, LinkUp
 from meshd.core.ports import LinkPort
 from protocols.frame import FRAME_BYTES_MAX, encode_frame
+from tests import patience
 
 
 async def test_a_link_comes_up_at_both_ends() -> None:
@@ -106,7 +107,7 @@ async def test_two_nodes_that_dial_each_other_at_once_have_two_links() -> None:
 async def test_emulated_light_time_is_never_short_and_frames_overlap() -> None:
     async with running_hosts(2, emulate=lambda node: 0.2) as (a, b):
         link, _ = await join(a, b)
-        sent = []
+        sent, soon = [], patience.Patience(1.5)
         for i in range(50):
             sent.append(time.perf_counter())
             a.links.send(link, bytes([i]))
@@ -115,7 +116,7 @@ async def test_emulated_light_time_is_never_short_and_frames_overlap() -> None:
         assert b.frames() == [bytes([i]) for i in range(50)]
         flights = [at - out for at, out in zip(b.times[1:], sent, strict=True)]
         assert min(flights) >= 0.2
-        assert b.times[-1] - sent[0] < 1.5  # 50 flights, one after another, would take 10 s
+        assert not soon.is_over()  # 50 flights, one after another, would take 10 s
 
 
 async def test_close_sends_queued_frames_and_is_reported_once() -> None:
@@ -209,9 +210,9 @@ trio.run(main)
         a.links.open(identity(7).node_id, (address,))
         up = await a.event(LinkUp)
         os.kill(child.pid, signal.SIGKILL)
-        killed = time.perf_counter()
+        soon = patience.Patience(1.0)
         assert await a.event(LinkDown) == LinkDown(up.link, "peer-closed")
-        assert time.perf_counter() - killed < 1.0
+        assert not soon.is_over()
 
 
 async def test_cancelling_closes_every_socket() -> None:
@@ -221,11 +222,11 @@ async def test_cancelling_closes_every_socket() -> None:
         for other in others:
             await join(hub, other)
             await join(other, hub)
-        started = time.perf_counter()
+        soon = patience.Patience(2.0)
         hub.scope.cancel()
         for other in others:
             await until(lambda other=other: len(other.of(LinkDown)) == 2)
-        assert time.perf_counter() - started < 2.0
+        assert not soon.is_over()
         assert not hub.of(LinkDown)  # the canceller gets no event
     await until(lambda: open_files() == before_files)
     assert tasks() == before_tasks
@@ -273,7 +274,7 @@ async def test_a_host_that_never_closes_is_abandoned(monkeypatch: pytest.MonkeyP
         await trio.sleep_forever()
 
     monkeypatch.setattr("meshd.adapters.libp2p.links.CLOSING_S", 0.2)
-    with trio.fail_after(5.0):
+    with patience.fail_after(5.0):
         async with running_hosts(2) as (a, b):
             await join(a, b)
             monkeypatch.setattr(TrioManager, "stop", stuck)

@@ -32,6 +32,7 @@ from protocols import BLOB_STREAM, JOB_STREAM
 from protocols.client import BLOB_PROTOCOL, JOB_PROTOCOL, Get, Kept, Status
 from protocols.frame import FrameDecoder, encode_frame
 from protocols.types import JobId
+from tests import patience
 
 
 async def connect(host: Any, to: HostUnderTest) -> Any:
@@ -161,7 +162,7 @@ async def test_a_peer_that_fills_many_streams_is_disconnected_at_four_megabytes(
         unread_max = 0
         with (
             suppress(StreamError, StreamClosed, StreamReset, trio.TooSlowError),
-            trio.fail_after(20),
+            patience.fail_after(20),
         ):
             for _ in range(15):
                 for stream in streams:

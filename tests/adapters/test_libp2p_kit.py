@@ -7,9 +7,9 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from pathlib import Path
 from typing import Any, TypeVar
 
+import psutil
 import trio
 from libp2p import new_host
 from libp2p.crypto.ed25519 import create_new_key_pair
@@ -23,6 +23,7 @@ from meshd.adapters.libp2p.links import Libp2pLinks
 from meshd.core import Event, FrameReceived, LinkFailed, LinkUp
 from protocols.link import PROTOCOL
 from protocols.types import LinkId, NodeId
+from tests import patience
 
 ANYWHERE = ("/ip4/127.0.0.1/tcp/0",)
 E = TypeVar("E")
@@ -59,7 +60,7 @@ class HostUnderTest:
 
 
 async def until(condition: Callable[[], object], within_s: float = 10.0) -> None:
-    with trio.fail_after(within_s):
+    with patience.fail_after(within_s):
         while not condition():  # noqa: ASYNC110 - what is waited for is another library's state
             await trio.sleep(0.005)
 
@@ -100,14 +101,14 @@ async def join(a: HostUnderTest, b: HostUnderTest) -> tuple[LinkId, LinkId]:
 
 def open_files() -> int:
     gc.collect()
-    return sum(1 for _ in Path("/proc/self/fd").iterdir())
+    return psutil.Process().num_fds()
 
 
 def tasks() -> int:
     waiting, count = [trio.lowlevel.current_root_task()], 0
     while waiting:
         task = waiting.pop()
-        count += 1
+        count += task is None or task.name != patience.__name__
         for nursery in task.child_nurseries if task else ():
             waiting += nursery.child_tasks
     return count

@@ -30,6 +30,7 @@ from test_libp2p_kit import (
 from meshd.adapters.libp2p.links import TransportLimits
 from meshd.core import LinkDown, LinkUp
 from protocols.link import PROTOCOL
+from tests import patience
 
 
 async def wait_for_close(stream: trio.SocketStream) -> None:
@@ -53,7 +54,7 @@ async def test_a_daemon_keeps_serving_despite_malformed_connections() -> None:
                 with trio.move_on_after(0.05):
                     await wait_for_close(scanner)
         async with await trio.open_tcp_stream("127.0.0.1", port) as silent:
-            with trio.fail_after(5):
+            with patience.fail_after(5):
                 await wait_for_close(silent)  # its 0.6 s to shake hands are over
         await join(b, a)
         await until(lambda: a.links._transport.inbound == 1)

@@ -16,6 +16,7 @@ from meshd.node import NodeConfig
 from meshd.recording import Journal, RecordedEvent, RecordingEnd, RecordingHeader, read
 from protocols.errors import MeshError
 from protocols.types import SECOND, LinkId, NodeId
+from tests import patience
 
 HEADER = RecordingHeader("1.2", "3.11", NodeConfig(NodeId("me"), "me"), "seed", SECOND, 0, 1.0)
 
@@ -38,7 +39,7 @@ def ending(path: Path) -> tuple[int, object]:
 
 
 async def until_ended(recorder: Recorder) -> None:
-    with trio.fail_after(10):
+    with patience.fail_after(10):
         await recorder.run()
 
 
@@ -56,7 +57,7 @@ async def test_batches_are_written_while_the_daemon_runs(recorder: Recorder) -> 
         nursery.start_soon(recorder.run)
         for count in (1, 2, 3):
             record_event(recorder, 100)
-            with trio.fail_after(10):
+            with patience.fail_after(10):
                 while ending(recorder.path)[0] < count:  # noqa: ASYNC110 - a file has no event
                     await trio.sleep(0.01)
         nursery.cancel_scope.cancel()
@@ -75,6 +76,7 @@ async def test_a_full_recording_ends_with_its_reason(recorder: Recorder) -> None
     assert recorder.path.stat().st_size < 130_000
 
 
+@pytest.mark.linux("/dev/full")
 async def test_a_full_disk_ends_the_recording_and_nothing_else(recorder: Recorder) -> None:
     record_event(recorder, 100)
     full = os.open("/dev/full", os.O_WRONLY)

@@ -22,6 +22,7 @@ from meshd.api.server import serve_control_socket
 from meshd.api.socket_path import choose_socket, find_socket
 from meshd.daemon.api import OPERATIONS
 from protocols.errors import InputError, MeshError, NotFound
+from tests import patience
 
 Json = dict[str, Any]
 
@@ -308,7 +309,7 @@ async def test_stop_answers_first(tmp_path: Path) -> None:
     backend = FakeBackend()
     async with serving(tmp_path, backend) as client:
         assert (await client.post("/v1/stop")).json() == {}
-        with trio.fail_after(2):
+        with patience.fail_after(2):
             while not backend.stopped:  # noqa: ASYNC110 - a fake signals no one
                 await trio.sleep(0.01)
 

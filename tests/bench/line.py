@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -13,6 +12,7 @@ from typing import Any
 import psutil
 
 from meshd.client.connection import Client
+from tests import patience
 from tests.cli.conftest import MESHD as MESHD
 from tests.cli.conftest import WITHIN_S, up
 
@@ -42,7 +42,9 @@ class Line:
 
     def kill(self, number: int) -> None:
         os.kill(self.facts[number]["pid"], signal.SIGKILL)
-        self.process(number).wait(10.0) if psutil.pid_exists(self.facts[number]["pid"]) else None
+        self.process(number).wait(patience.HUNG_S) if psutil.pid_exists(
+            self.facts[number]["pid"]
+        ) else None
 
     def join(self) -> None:
         """Link each daemon to the previous one, and wait until the ends reach each other."""
@@ -58,10 +60,7 @@ class Line:
 
     @staticmethod
     def until(done: Callable[[], bool], within_s: float = WITHIN_S) -> None:
-        deadline = time.monotonic() + within_s
-        while not done():
-            assert time.monotonic() < deadline, "it took too long"
-            time.sleep(0.1)
+        patience.until(done, within_s)
 
 
 @contextmanager

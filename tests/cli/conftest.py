@@ -6,8 +6,7 @@ import json
 import os
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -15,10 +14,11 @@ from typing import Any
 
 import pytest
 
+from tests import patience
 from tests.cli import forks
+from tests.patience import until
 
 WITHIN_S = 90
-"""Longer than a daemon's own limit for its start, for a busy machine."""
 
 MESHD = (sys.executable, "-m", "meshd.cli")
 
@@ -40,7 +40,7 @@ def meshd(*arguments: str, home: Path | None = None, **environment: str) -> Comm
     """Run `meshd` with these arguments in a process of its own."""
     argv = [*arguments, *(["--home", str(home)] if home is not None else [])]
     inherited = {key: value for key, value in os.environ.items() if not key.startswith("MESHD_")}
-    return CommandRun(*forks.run(argv, inherited | environment, WITHIN_S))
+    return CommandRun(*forks.run(argv, inherited | environment, patience.HUNG_S))
 
 
 def up(home: Path, *flags: str, **environment: str) -> dict[str, Any]:
@@ -49,15 +49,6 @@ def up(home: Path, *flags: str, **environment: str) -> dict[str, Any]:
     assert run.code == 0, run
     facts: dict[str, Any] = run.json
     return facts
-
-
-def until(condition: Callable[[], object], within_s: float) -> float:
-    """Wait until the condition holds; return the seconds that took."""
-    began = time.monotonic()
-    while not condition():
-        assert time.monotonic() < began + within_s, "not in time"
-        time.sleep(0.1)
-    return time.monotonic() - began
 
 
 @dataclass(frozen=True)
@@ -87,7 +78,9 @@ FLAGS = {
 def start_in_new_process(home: Path) -> Any:
     """Start a daemon with a command in a new interpreter."""
     command = [*MESHD, "up", "-d", "--json", "--home", str(home), "--name", home.name]
-    run = subprocess.run(command, capture_output=True, text=True, timeout=WITHIN_S, check=True)
+    run = subprocess.run(
+        command, capture_output=True, text=True, timeout=patience.HUNG_S, check=True
+    )
     return json.loads(run.stdout)
 
 

@@ -11,6 +11,7 @@ import gc
 import json
 import os
 import pkgutil
+import shutil
 import signal
 import socket
 import subprocess
@@ -86,6 +87,7 @@ def _serve(socket_path: str) -> None:
         if not module.name.endswith("__main__"):
             import_module(module.name)
     load_compiled(planned=True)
+    _build_parser_once()
     gc.freeze()  # no fork scans these objects
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     with socket.socket(socket.AF_UNIX) as listener:
@@ -101,6 +103,17 @@ def _serve(socket_path: str) -> None:
                 listener.close()
                 _run_request(connection)
             connection.close()
+    shutil.rmtree(Path(socket_path).parent, ignore_errors=True)
+
+
+def _build_parser_once() -> None:
+    """Typer builds it at each call, and loads its validators at the first: 0.2 s a command."""
+    import typer.main
+
+    from meshd.cli import app
+
+    typer.main.get_command = cache(typer.main.get_command)
+    typer.main.get_command(app).commands["up"].make_context("up", [])
 
 
 def _run_request(connection: socket.socket) -> None:

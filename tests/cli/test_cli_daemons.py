@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 
 from meshd.adapters.identity import load_or_create
+from tests import patience
 from tests.cli.conftest import MESHD, CommandRun, Homes, meshd
 
 STRANGER = "12D3KooWAsYgiwNUWonytyTWzQ7DCJKrM3AqqYmVQzjABv6TTUrN"
@@ -47,7 +48,13 @@ def test_id_prints_the_address_for_connect(daemons: Homes) -> None:
 def test_id_of_a_home_without_a_daemon_is_that_of_its_key(tmp_path: Path) -> None:
     known = load_or_create(tmp_path / "identity.key").node_id
     assert meshd("id", home=tmp_path).out == f"{known}\n"
-    assert_refused(meshd("id", home=tmp_path / "none"), 3, "no-daemon")
+    assert_refused(meshd("id", "--address", home=tmp_path), 3, "no-daemon")
+
+
+def test_id_before_the_first_start_makes_the_key(tmp_path: Path) -> None:
+    run = meshd("id", home=tmp_path / "new")
+    assert "made a new key" in run.err
+    assert run.out == f"{load_or_create(tmp_path / 'new/identity.key').node_id}\n"
 
 
 def test_second_daemon_of_a_home_is_refused_naming_the_first(daemons: Homes) -> None:
@@ -83,7 +90,7 @@ def test_a_foreground_daemon_prints_its_address_and_stops_on_ctrl_c(tmp_path: Pa
     lines = [process.stderr.readline() for _ in range(4)]
     assert lines[3].startswith("connect with: meshd connect /ip4/127.0.0.1/tcp/")
     process.send_signal(signal.SIGINT)
-    out, err = process.communicate(timeout=20)
+    out, err = patience.communicate(process, 20)
     assert (process.returncode, out) == (0, "")
     assert "stopping" in err
     assert not (tmp_path / "home" / "api.sock").exists()
@@ -130,7 +137,7 @@ def test_interrupted_client_exits_130(daemons: Homes, tmp_path: Path) -> None:
     assert process.stdout is not None
     assert "0 hops: dave" in process.stdout.readline()
     process.send_signal(signal.SIGINT)
-    assert process.wait(timeout=10) == 130
+    assert process.wait(timeout=patience.HUNG_S) == 130
 
 
 # --- the mesh ---------------------------------------------------------------------------------

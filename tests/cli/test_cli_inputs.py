@@ -16,7 +16,8 @@ from wasmtime import wat2wasm
 from meshd.api.socket_path import find_socket
 from meshd.client.connection import Client
 from protocols.errors import MeshError
-from tests.cli.conftest import Homes, until
+from tests.cli.conftest import Homes
+from tests.patience import until
 
 START = '(func (export "_start")'
 OTHER = "12D3KooWAsYgiwNUWonytyTWzQ7DCJKrM3AqqYmVQzjABv6TTUrN"
@@ -97,6 +98,7 @@ def test_a_bad_input_has_a_code(daemons: Homes, name: str) -> None:
     assert client.get("/v1/status")["name"] == "dave"
 
 
+@pytest.mark.linux("prlimit of another process")
 def test_a_daemon_without_file_descriptors_logs_one_line(daemons: Homes) -> None:
     """One line, not a traceback for each connection that it cannot accept."""
     resource = pytest.importorskip("resource")

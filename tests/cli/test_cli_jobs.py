@@ -17,7 +17,8 @@ from meshd.api.routes import Operation, control_app
 from meshd.cli.job import cancel
 from meshd.examples import DIGITS
 from tests.api.test_control import serving
-from tests.cli.conftest import MESHD, Homes, meshd, until
+from tests.cli.conftest import MESHD, Homes, meshd
+from tests.patience import until
 
 ECHO = """
 name = "echo"

@@ -15,8 +15,10 @@ import trio
 
 from meshd.client import AsyncMesh, Letter, Mesh
 from protocols.errors import NotFound
-from tests.cli.conftest import Homes, meshd, until, up
+from tests import patience
+from tests.cli.conftest import Homes, meshd, up
 from tests.cli.test_cli_daemons import assert_refused
+from tests.patience import until
 
 
 def test_a_letter_goes_over_a_relay_and_is_read_once(mesh: Homes) -> None:
@@ -64,7 +66,7 @@ def test_a_stream_is_read_in_the_order_it_was_sent_in(mesh: Homes) -> None:
 async def test_a_trio_program_reads_while_another_writes(mesh: Homes) -> None:
     bob, carol = AsyncMesh(mesh["bob"]), AsyncMesh(mesh["carol"])
     bodies: list[bytes] = []
-    with trio.fail_after(30):
+    with patience.fail_after(30):
         async with trio.open_nursery() as nursery:
 
             async def receive() -> None:

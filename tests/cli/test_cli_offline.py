@@ -14,6 +14,7 @@ import pytest
 from meshd.cli import job, output
 from meshd.jobfiles import split_input
 from protocols.errors import InputError, MeshError, NotFound
+from tests import patience
 from tests.cli.conftest import meshd
 
 AT = "2026-01-01T00:00:00Z"
@@ -33,7 +34,11 @@ def run_and_list_imports(*arguments: str) -> tuple[int, str]:
         "sys.stderr.write(f'{code} {heavy}')\n"
     )
     process = subprocess.run(
-        [sys.executable, "-c", script], capture_output=True, text=True, timeout=60, check=True
+        [sys.executable, "-c", script],
+        capture_output=True,
+        text=True,
+        timeout=patience.HUNG_S,
+        check=True,
     )
     code, _, heavy = process.stderr.rpartition("\n")[2].partition(" ")
     return int(code), heavy
@@ -54,7 +59,12 @@ def test_commands_without_a_daemon_load_nothing_heavy(arguments: tuple[str, ...]
 
 def test_naming_a_sky_needs_no_compiler() -> None:
     script = "import sys, meshd.sky; sys.exit('numba' in sys.modules)"
-    assert subprocess.run([sys.executable, "-c", script], check=False, timeout=60).returncode == 0
+    assert (
+        subprocess.run(
+            [sys.executable, "-c", script], check=False, timeout=patience.HUNG_S
+        ).returncode
+        == 0
+    )
 
 
 def test_client_commands_load_nothing_heavy(tmp_path: Path) -> None:

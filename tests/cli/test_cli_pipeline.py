@@ -20,6 +20,7 @@ from meshd.client.connection import Client
 from meshd.jobfiles.onnx_split import split_model
 from meshd.jobfiles.schema import Limits
 from tests.cli.conftest import meshd, up
+from tests.patience import Patience
 
 WORKERS = ("ada", "bea", "cyd")
 TURNS = 1_500_000
@@ -86,6 +87,7 @@ def results(outputs: list[bytes]) -> np.ndarray:
     return np.concatenate(parts)
 
 
+@pytest.mark.long
 def test_a_pipeline_gives_the_models_result_though_a_stage_is_killed(
     workers: dict[str, Any], tmp_path: Path
 ) -> None:
@@ -122,8 +124,8 @@ def test_a_pipeline_gives_the_models_result_though_a_stage_is_killed(
 
 def _wait_for_holder(sue: Mesh, job: str, stage: str) -> str:
     """The node that runs a shard of this stage, once there is one."""
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline:
+    deadline = Patience(60)
+    while not deadline.is_over():
         for row in sue.job(job)["shard_list"]:
             if row["stage"] == stage and row["phase"] == "held":
                 return str(row["holder_name"])

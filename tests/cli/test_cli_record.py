@@ -9,11 +9,14 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from meshd.adapters.identity import SignatureCache, load_or_create
 from meshd.recording import read
 from meshd.recording.stream import frame_entry
 from sim.replay import replay_recording
-from tests.cli.conftest import WITHIN_S, CommandRun, meshd
+from tests import patience
+from tests.cli.conftest import CommandRun, meshd
 
 ECHO = 'kind = "command"\ncommand = ["echo", "hello"]\nshards = 3\n'
 
@@ -23,12 +26,13 @@ def meshsim(*arguments: str) -> CommandRun:
         [sys.executable, "-m", "sim.cli", *arguments],
         capture_output=True,
         text=True,
-        timeout=WITHIN_S,
+        timeout=patience.HUNG_S,
         check=False,
     )
     return CommandRun(process.returncode, process.stdout, process.stderr)
 
 
+@pytest.mark.long
 def test_recorded_daemons_replay_the_same_stopped_or_killed(tmp_path: Path) -> None:
     """Ann has a sky, bob has none. They link, answer requests and run a job; bob is killed."""
     ann, bob = tmp_path / "ann", tmp_path / "bob"

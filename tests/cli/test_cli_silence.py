@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from tests.cli.conftest import meshd, until, up
+from tests.cli.conftest import meshd, up
+from tests.patience import until
 
 
 @pytest.fixture

@@ -17,7 +17,8 @@ from meshd.client.connection import Client
 from meshd.examples import DIGITS
 from meshd.examples.file_types import files_below
 from protocols.errors import InputError, MeshError
-from tests.cli.conftest import Homes, meshd, until
+from tests.cli.conftest import Homes, meshd
+from tests.patience import until
 
 CAT = """
 (module
@@ -156,6 +157,7 @@ def test_copies_are_marked_in_the_output(mesh: Homes, folder: Path) -> None:
     ]
 
 
+@pytest.mark.long
 def test_a_job_whose_runs_never_agree_reports_that_it_is_stalled(mesh: Homes, folder: Path) -> None:
     text = 'kind = "command"\nverify = "dup"\ncommand = ["date", "+%N"]\ndeadline_s = 8\n'
     (folder / "date.toml").write_text(text)
@@ -203,6 +205,7 @@ def test_logs_are_followed_from_another_node(mesh: Homes, folder: Path) -> None:
     assert meshd("job", "logs", "nothing", home=mesh["bob"]).code == 4
 
 
+@pytest.mark.long
 def test_links_are_answered_while_every_worker_spins(mesh: Homes, tmp_path: Path) -> None:
     """Shards that never end still run when every ping has been answered."""
     (tmp_path / "spin.wasm").write_bytes(wat2wasm(SPIN))

@@ -10,7 +10,9 @@ import psutil
 import pytest
 
 from meshd.cli.route import print_alternatives
-from tests.cli.conftest import MESHD, meshd, until
+from tests import patience
+from tests.cli.conftest import MESHD, meshd
+from tests.patience import until
 
 AT = ("--at", "2026-01-01T00:00:00Z")
 KUIPER = ("--constellation", "hypatia:kuiper_630")
@@ -181,12 +183,13 @@ def test_invalid_route_options_are_refused(
     assert (run.code, run.json["error"]["code"]) == (exit_code, code)
 
 
+@pytest.mark.long
 def test_an_interrupted_timeline_leaves_quietly() -> None:
     command = [*MESHD, "route", "Manila", "Dalian", *KUIPER, "--timeline", "24h"]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
     until(lambda: psutil.Process(process.pid).cpu_times().user > 2.0, 60.0)  # a day takes far more
     process.send_signal(signal.SIGINT)
-    out, err = process.communicate(timeout=20)
+    out, err = patience.communicate(process, 20)
     assert (process.returncode, out) == (130, "")
     assert "Traceback" not in err
 

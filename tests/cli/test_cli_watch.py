@@ -21,13 +21,14 @@ from prometheus_client.parser import text_string_to_metric_families
 from meshd.api.socket_path import find_socket
 from meshd.client import Mesh
 from protocols.errors import MeshError
+from tests import patience
 from tests.cli.conftest import MESHD, WITHIN_S, Homes, meshd
 from tests.cli.test_cli_daemons import assert_refused
 
 
 def api_client(home: Path) -> httpx.Client:
     transport = httpx.HTTPTransport(uds=str(find_socket(home)))
-    return httpx.Client(transport=transport, base_url="http://meshd", timeout=20)
+    return httpx.Client(transport=transport, base_url="http://meshd", timeout=patience.HUNG_S)
 
 
 # --- events ---------------------------------------------------------------------------------------
@@ -115,7 +116,7 @@ def running(home: Path, *flags: str, **variables: str) -> Iterator[subprocess.Po
     finally:
         if process.poll() is None:
             process.terminate()  # a second time would kill it
-        process.communicate(timeout=WITHIN_S)
+        patience.communicate(process, WITHIN_S)
 
 
 def test_the_tcp_port_for_metrics_serves_nothing_else(tmp_path: Path) -> None:
@@ -125,10 +126,10 @@ def test_the_tcp_port_for_metrics_serves_nothing_else(tmp_path: Path) -> None:
     assert run.code == 0, run
     try:
         url = f"http://127.0.0.1:{port}/metrics?module=meshd"  # scrapers may add parameters
-        with urllib.request.urlopen(url, timeout=10) as answer:
+        with urllib.request.urlopen(url, timeout=patience.HUNG_S) as answer:
             assert ("meshd_members", "") in samples(answer.read().decode())
         with pytest.raises(urllib.error.HTTPError) as caught:
-            urllib.request.urlopen(f"http://127.0.0.1:{port}/v1/status", timeout=10)
+            urllib.request.urlopen(f"http://127.0.0.1:{port}/v1/status", timeout=patience.HUNG_S)
         assert caught.value.code == 404
     finally:
         meshd("down", home=tmp_path)
@@ -189,13 +190,13 @@ def test_systemd_is_notified_when_a_daemon_is_ready_and_when_it_stops(tmp_path: 
     path = tmp_path / "notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as watcher:
         watcher.bind(str(path))
-        watcher.settimeout(WITHIN_S)
+        watcher.settimeout(patience.HUNG_S)
         with running(tmp_path / "home", NOTIFY_SOCKET=str(path)) as daemon:
             assert watcher.recv(100) == b"READY=1"
             assert Mesh(tmp_path / "home").status()["pid"] == daemon.pid
             daemon.send_signal(signal.SIGTERM)
             assert watcher.recv(100) == b"STOPPING=1"
-            daemon.communicate(timeout=WITHIN_S)
+            patience.communicate(daemon, WITHIN_S)
     assert daemon.returncode == 0
     with pytest.raises(MeshError, match="no daemon is running"):
         Mesh(tmp_path / "home").status()

@@ -352,6 +352,7 @@ def test_nearest_joins_a_shell_without_its_slots() -> None:
 
 
 @needs_shared
+@pytest.mark.long
 def test_nearest_joins_the_real_catalogue() -> None:
     import networkx
 
@@ -368,6 +369,7 @@ def test_nearest_joins_the_real_catalogue() -> None:
 
 
 @needs_shared
+@pytest.mark.long
 def test_nearest_changes_few_links_over_two_hours_and_a_block_join() -> None:
     catalog = parse_catalog((SHARED / "catalog/starlink-2025-09-23.tle").read_text())
     sky = sky_from_catalog(catalog)

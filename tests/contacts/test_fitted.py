@@ -223,6 +223,7 @@ def test_shells_without_slots_become_one_mesh(preset: str) -> None:
 
 
 @needs_shared
+@pytest.mark.long
 def test_starlink_meets_the_goals_of_topology(starlink: Sky) -> None:
     """Over a join of two blocks: one mesh, nearly all terminals in use, few acquisitions."""
     start = parse_time("2025-09-23T11:30:00Z")

@@ -62,6 +62,7 @@ def test_in_a_dense_constellation_each_satellite_gets_some_hundred_neighbours(su
         )
 
 
+@pytest.mark.long
 def test_fifty_thousand_satellites_in_129_rings_are_one_mesh(sunrise: Sky) -> None:
     at = WALKER_EPOCH + BLOCK_NS // 2  # far from a join of two blocks
     plan = build_plan(sunrise, policy_for(sunrise), at, at + MINUTE)

@@ -35,6 +35,7 @@ from meshd.adapters.store import Store
 from protocols import cid as cids
 from protocols.errors import MeshError
 from protocols.types import Cid
+from tests import patience
 
 HERE = Path(__file__).parent
 IMAGES_MIN = 500
@@ -55,7 +56,7 @@ def record(recorder: Path, folder: Path, synchronous: str) -> list[DiskOperation
     home.mkdir(mode=0o700)
     variables = {"LD_PRELOAD": str(recorder), "CRASH_ROOT": str(home), "CRASH_LOG": str(log)}
     command = [sys.executable, str(HERE / "workload.py"), str(home), synchronous]
-    subprocess.run(command, check=True, timeout=120, env={**os.environ, **variables})
+    subprocess.run(command, check=True, timeout=patience.HUNG_S, env={**os.environ, **variables})
     return read_log(log)
 
 
@@ -139,6 +140,7 @@ def survey(
     return counts, faults
 
 
+@pytest.mark.long
 def test_no_crash_point_loses_acknowledged_data(
     recorder: Path, tmp_path: Path, memory: Path
 ) -> None:
@@ -154,6 +156,7 @@ def test_no_crash_point_loses_acknowledged_data(
     )
 
 
+@pytest.mark.long
 def test_the_survey_detects_the_losses_of_a_looser_setting(
     recorder: Path, tmp_path: Path, memory: Path
 ) -> None:

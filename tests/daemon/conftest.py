@@ -14,6 +14,7 @@ from meshd.config import Config
 from meshd.core import StandingLinkRequested
 from meshd.daemon import Daemon, DaemonEnvironment
 from meshd.demo.fleet import DaemonFleet, open_fleet
+from tests import patience
 
 
 @dataclass
@@ -37,7 +38,7 @@ class DaemonGroup:
     async def kill(self, name: str) -> None:
         """End a daemon without a goodbye, and wait until its home is free."""
         self.fleet.kill(name)
-        with trio.fail_after(10):
+        with patience.fail_after(10):
             await self.fleet.wait_ended(name)
 
     def join(self, a: Daemon, b: Daemon) -> None:
@@ -46,7 +47,7 @@ class DaemonGroup:
 
 async def until(condition: Callable[[], bool], within_s: float = 20.0) -> None:
     """Wait until the condition holds; a time-out fails the test."""
-    with trio.fail_after(within_s):
+    with patience.fail_after(within_s):
         while not condition():  # noqa: ASYNC110 - a view has no event to wait for
             await trio.sleep(0.02)
 

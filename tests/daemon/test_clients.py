@@ -31,6 +31,7 @@ from protocols.client import (
 )
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import Cid, JobId, NodeId
+from tests import patience
 from tests.adapters.test_client_requests import call, chunks
 from tests.daemon.conftest import DaemonGroup
 
@@ -56,7 +57,7 @@ async def put(daemon: Daemon, data: bytes) -> Cid:
 
 
 async def wait_for_end(daemon: Daemon, job: str) -> State:
-    with trio.fail_after(60):
+    with patience.fail_after(60):
         while True:
             state = await ask(daemon, Status(JobId(job)))
             assert isinstance(state, State)

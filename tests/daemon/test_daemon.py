@@ -7,7 +7,6 @@ from pathlib import Path
 
 import msgspec
 import pytest
-import trio
 
 from meshd.api.schema import NodeRequest, RouteEnds
 from meshd.config import Config
@@ -20,6 +19,7 @@ from meshd.routing.query import RouteQuery
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec, Limits, ShardSpec
 from protocols.types import SECOND, JobId, PacketId
+from tests import patience
 from tests.daemon.conftest import DaemonGroup, until
 
 CITIES = RouteEnds("London", "Sydney")
@@ -71,7 +71,7 @@ async def test_a_chain_of_standing_links_carries_a_packet(group: DaemonGroup) ->
     def is_app(notification: Notification) -> bool:
         return isinstance(notification, PayloadArrived) and notification.port == "app"
 
-    with c.driver.subscribe(is_app) as subscription, trio.fail_after(10):
+    with c.driver.subscribe(is_app) as subscription, patience.fail_after(10):
         offer = PayloadOffered(PacketId("p"), c.identity.node_id, "app", b"hi", 10 * SECOND)
         a.driver.post(offer)
         arrived = await subscription.next()
@@ -159,7 +159,7 @@ async def test_the_rows_of_a_fetch_grow_and_end_with_the_whole_blob(group: Daemo
     cid = a.blobs.put(data)
     a.driver.post(BlobStored(cid, len(data)))
     sizes = [0]
-    with trio.fail_after(30):
+    with patience.fail_after(30):
         async with aclosing(b.api.blobs.fetch(cid, NodeRequest("a"))) as rows:
             async for row in rows:
                 assert row.rate_bytes_s is None or row.rate_bytes_s >= 0
@@ -216,7 +216,7 @@ async def test_an_unknown_message_closes_its_own_link_alone(group: DaemonGroup) 
     def is_unknown_message(notification: Notification) -> bool:
         return isinstance(notification, Note) and notification.code == "unknown-message"
 
-    with b.driver.subscribe(is_unknown_message) as subscription, trio.fail_after(10):
+    with b.driver.subscribe(is_unknown_message) as subscription, patience.fail_after(10):
         a.links.send(link, msgspec.msgpack.encode(["gibberish", 1]))
         note = await subscription.next()
     assert isinstance(note, Note) and note.fields["node"] == a.identity.node_id

@@ -12,6 +12,7 @@ from typing import Any
 import pytest
 
 from protocols.cid import cid_of
+from tests import patience
 from tests.bench.line import MESHD, Line, line
 
 
@@ -27,7 +28,7 @@ def get(mesh: Line, cid: str, at: int, source: str = "n0") -> subprocess.Popen[s
 
 
 def answer_of(fetch: subprocess.Popen[str]) -> Any:
-    out, err = fetch.communicate(timeout=90)
+    out, err = patience.communicate(fetch, 90)
     assert fetch.returncode == 0, err
     return json.loads(out)
 
@@ -40,6 +41,7 @@ def partial_bytes(mesh: Line, cid: str, at: int) -> int:
         return 0
 
 
+@pytest.mark.long
 def test_a_ping_gets_through_while_blobs_cross_three_hops(mesh: Line) -> None:
     blobs = [os.urandom(4_000_000) for _ in range(3)]
     cids = [mesh.client(0).put_blob(data) for data in blobs]
@@ -52,6 +54,7 @@ def test_a_ping_gets_through_while_blobs_cross_three_hops(mesh: Line) -> None:
 
 
 @pytest.mark.parametrize("victim", [3, 1, 0])
+@pytest.mark.long
 def test_a_fetch_outlives_the_kill_of_receiver_relay_and_source(mesh: Line, victim: int) -> None:
     """Bytes that were on disk are not requested again."""
     data = os.urandom(24_000_000)
@@ -62,7 +65,7 @@ def test_a_fetch_outlives_the_kill_of_receiver_relay_and_source(mesh: Line, vict
     mesh.kill(victim)
     mesh.start(victim)
     if victim == 3:
-        out, err = fetch.communicate(timeout=60)
+        out, err = patience.communicate(fetch, 60)
         assert fetch.returncode == 1 and "the same command continues the fetch" in err + out
         Line.until(lambda: mesh.reaches(3, 0))
         fetch = get(mesh, cid, 3)
@@ -73,13 +76,14 @@ def test_a_fetch_outlives_the_kill_of_receiver_relay_and_source(mesh: Line, vict
     assert mesh.client(3).blob(cid) == data
 
 
+@pytest.mark.long
 def test_an_interrupted_fetch_keeps_its_bytes_and_resumes_from_them(mesh: Line) -> None:
     data = os.urandom(24_000_000)
     cid = mesh.client(0).put_blob(data)
     fetch = get(mesh, cid, 3)
     Line.until(lambda: partial_bytes(mesh, cid, 3) > 2_000_000)
     fetch.send_signal(2)
-    _, err = fetch.communicate(timeout=30)
+    _, err = patience.communicate(fetch, 30)
     assert fetch.returncode == 130 and "the daemon's store keeps" in err
     time.sleep(2.0)  # bytes in transit still arrive, and no more
     before = partial_bytes(mesh, cid, 3)

@@ -32,6 +32,7 @@ from protocols.client import Kept, Permit, Status, Submit
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import HOUR, MINUTE, SECOND, JobId, NodeId
+from tests import patience
 from tests.adapters.test_client_requests import chunks
 from tests.contacts.skies import NOON
 from tests.daemon.conftest import DaemonGroup, until
@@ -83,7 +84,7 @@ async def first_refusal(daemon: Daemon, within_s: float = 10.0) -> str:
     """The first certificate code that a daemon notes."""
     with (
         daemon.driver.subscribe(lambda h: isinstance(h, Note)) as subscription,
-        trio.fail_after(within_s),
+        patience.fail_after(within_s),
     ):
         while True:
             note = await subscription.next()
@@ -187,6 +188,7 @@ def manoeuvred(e: Elements) -> Elements:
     )
 
 
+@pytest.mark.long
 async def test_a_manoeuvre_spreads_by_gossip_and_changes_every_plan(
     fast_group: DaemonGroup,
 ) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 import trio
 from msgspec.structs import replace
 
@@ -14,6 +15,7 @@ from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.planner import plan_source_of
 from meshd.demo.fleet import open_fleet
 from meshd.workers.pool import WorkerPool
+from tests import patience
 
 WITHIN_S = 90.0
 RING = Config(
@@ -34,6 +36,7 @@ COUNT = {
 }
 
 
+@pytest.mark.long
 async def test_a_counting_service_is_handed_over_and_never_counts_back(tmp_path: Path) -> None:
     clock = HeldClock(parse_instant(RING.epoch), RING.speed)
     shared, source = DaemonEnvironment(clock, WorkerPool()), plan_source_of(RING)
@@ -51,7 +54,7 @@ async def test_a_counting_service_is_handed_over_and_never_counts_back(tmp_path:
         await services.start(StartServiceRequest("count", COUNT, 20.0))
         answer = await services.ask("count", AskServiceRequest("more", WITHIN_S))
         assert answer.text in ("1\n", "2\n")
-        with trio.fail_after(WITHIN_S):
+        with patience.fail_after(WITHIN_S):
             while services.get("count").hand_overs < 1 or len(counted) < 4:
                 await trio.sleep(0.05)
                 service = services.get("count")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import msgspec
 import pytest
-import trio
 
 from meshd.api.schema import DrainAnswer, StopAnswer
 from meshd.config import Config
@@ -14,6 +13,7 @@ from meshd.daemon.driver import Notification
 from meshd.jobs.states import Phase
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import JobId
+from tests import patience
 from tests.daemon.conftest import DaemonGroup, until
 
 
@@ -39,7 +39,7 @@ async def test_a_daemon_that_stops_returns_its_shards_and_counts_as_left(
     def is_replacement(notification: Notification) -> bool:
         return isinstance(notification, ReportJob) and notification.what == "replaced"
 
-    with a.driver.subscribe(is_replacement) as subscription, trio.fail_after(20):
+    with a.driver.subscribe(is_replacement) as subscription, patience.fail_after(20):
         b.stop()
         report = await subscription.next()
     assert isinstance(report, ReportJob) and (report.node, report.code) == (node, "draining")

@@ -52,6 +52,7 @@ def test_a_prediction_does_not_depend_on_its_batch(shards: int) -> None:
     np.testing.assert_allclose(probability, whole[1], rtol=0, atol=1e-6)
 
 
+@pytest.mark.long
 def test_the_files_are_what_their_script_makes(tmp_path: Path) -> None:
     train_digits.main(tmp_path)
     for name in ("images.npy", "labels.npy", "held_out.npy", "digits.job.toml"):

@@ -9,6 +9,7 @@ from meshd.demo import region
 from protocols.errors import MeshError, NotFound
 
 
+@pytest.mark.long
 def test_a_service_is_handed_over_with_its_state(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(region, "HAND_OVERS", 1)
     lines: list[str] = []

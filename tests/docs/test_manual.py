@@ -9,7 +9,7 @@ import tomllib
 from collections.abc import Iterator
 from itertools import groupby
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
 import msgspec
 import pytest
@@ -22,32 +22,15 @@ from meshd.adapters.trust_files import read_trust
 from meshd.config import Config
 from meshd.jobfiles.schema import Job
 from sim.scenario.files import parse_scenario
+from tests.docs.blocks import BLOCKS, FENCE, PAGES, REASONS, ROOT
 
-ROOT = Path(__file__).parents[2]
-PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 APPS = {
     "meshd": get_command(meshd.cli.app),
     "meshsim": get_command(sim.cli.app),
 }
 
-FENCE = re.compile(r"^```(\w*)[^\n]*\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
-
-
-class Block(NamedTuple):
-    """A fenced block of a page."""
-
-    page: str
-    language: str
-    text: str
-
-
-BLOCKS = [
-    Block(str(page.relative_to(ROOT)), language, text)
-    for page in PAGES
-    for language, text in FENCE.findall(page.read_text(encoding="utf-8"))
-]
 
 
 def blocks_of(language: str) -> list[Any]:
@@ -100,16 +83,40 @@ def check_command(words: list[str]) -> None:
 
 
 def shell_lines() -> list[Any]:
-    """What users type: all of a shell block, and the lines of a console block behind a prompt."""
-    found = []
-    for page, language, text in BLOCKS:
-        if language == "console":
-            text = text.replace("\\\n", "")
-            typed = [line[2:] for line in text.splitlines() if line.startswith("$ ")]
-        else:
-            typed = text.replace("\\\n", "").splitlines() if language == "sh" else []
-        found += [pytest.param(line, id=f"{page}: {line[:60]}") for line in typed]
-    return found
+    """What users type, also in the blocks that no test runs."""
+    return [
+        pytest.param(step.typed, id=f"{block.page}: {step.typed[:60]}")
+        for block in BLOCKS
+        for step in block.steps
+    ]
+
+
+def test_a_block_is_left_out_for_a_known_reason_alone() -> None:
+    assert {block.not_run for block in BLOCKS} <= {None, *REASONS}
+    assert not {block.language for block in BLOCKS} & {"bash", "shell", "zsh"}  # would be missed
+
+
+def test_typed_lines_have_no_comment_and_no_placeholder() -> None:
+    """The zsh of macOS gives a pasted comment to the command, as arguments."""
+    typed = [step.typed for block in BLOCKS for step in block.steps]
+    assert [line for line in typed if " #" in line or "..." in line] == []
+
+
+def test_targets_and_variables_of_make_exist() -> None:
+    makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
+    text = "\n".join(page.read_text(encoding="utf-8") for page in PAGES)
+    typed = [f"`{step.typed}" for block in BLOCKS for step in block.steps]
+    uses = re.findall(r"`make ([a-z-]+)(?: ([A-Z]+)=)?", "\n".join([text, *typed]))
+    known = re.findall(r"^([\w-]+)(?::| \?=)", makefile, re.MULTILINE)
+    assert ("install", "PREFIX") in uses
+    assert {word for use in uses for word in use if word} - set(known) == set()
+
+
+def test_nothing_says_to_install_by_the_bare_name() -> None:
+    """It is another project's on the package index."""
+    sources = [path for name in ("meshd", "sim") for path in (ROOT / name).rglob("*.py")]
+    bare = re.compile(r"""\b(pipx?|tool) install ['"]?meshd(?!-orbit)|version\(['"]meshd""")
+    assert [path for path in (*PAGES, *sources) if bare.search(path.read_text("utf-8"))] == []
 
 
 @pytest.mark.parametrize("line", shell_lines())

@@ -25,13 +25,13 @@ def ours(paths: list[Path]) -> list[str]:
     samples = [OURS.sample(path) for path in paths]
     read = [sample for sample in samples if not isinstance(sample, str)]
     scores = np.empty((0, len(OURS.names)), dtype=np.float32)
-    if read:
-        (scores,) = SESSION.run(["target_label"], {"bytes": np.stack(read)})
+    for sample in read:  # all at once take 400 MB, which the session keeps
+        scores = np.vstack([scores, *SESSION.run(["target_label"], {"bytes": sample[None]})])
     return [label for label, _ in file_types.labels_of(OURS, samples, scores)]
 
 
 def theirs(paths: list[Path]) -> list[str]:
-    return [str(found.output.label) for found in THEIRS.identify_paths(paths)]
+    return [str(THEIRS.identify_path(path).output.label) for path in paths]
 
 
 def test_labels_of_this_repository_are_magikas() -> None:

@@ -11,6 +11,8 @@ import shutil
 import subprocess
 from collections.abc import Sequence
 
+from tests import patience
+
 PORT = 4001
 
 
@@ -90,7 +92,7 @@ class Network:
 
 
 def run(*command: str) -> None:
-    subprocess.run(command, check=True, capture_output=True, text=True, timeout=20)
+    subprocess.run(command, check=True, capture_output=True, text=True, timeout=patience.HUNG_S)
 
 
 def unavailable_reason() -> str | None:

@@ -19,14 +19,19 @@ from network import Network, unavailable_reason
 from meshd.client import Mesh
 from meshd.client.connection import Client
 from meshd.examples import DIGITS
-from tests.cli.conftest import meshd, until, up
+from tests.cli.conftest import meshd, up
 from tests.cli.forks import NETWORK
+from tests.patience import until
 
 HOSTS = 5
 WITHIN_S = 90.0
 _UNAVAILABLE = unavailable_reason()
 
-pytestmark = pytest.mark.skipif(_UNAVAILABLE is not None, reason=str(_UNAVAILABLE))
+pytestmark = [
+    pytest.mark.long,
+    pytest.mark.linux("network namespaces"),
+    pytest.mark.skipif(_UNAVAILABLE is not None, reason=str(_UNAVAILABLE)),
+]
 
 
 class Hosts:

@@ -24,7 +24,9 @@ import pytest
 from meshd.client.connection import Client
 from meshd.demo.digits_job import labels_of, load_digits
 from meshd.examples import DIGITS
-from tests.cli.conftest import MESHD, meshd, until
+from tests import patience
+from tests.cli.conftest import MESHD, meshd
+from tests.patience import until
 
 HERE = Path(__file__).parent
 WITHIN_S = 60
@@ -59,7 +61,7 @@ class Peer:
     def step(self, name: str) -> dict[str, Any]:
         """What it told of a step, once it has."""
         while name not in self.told:
-            line = self.lines.get(timeout=WITHIN_S)
+            line = self.lines.get(timeout=patience.HUNG_S)
             assert line["step"] != "ended", f"the peer ended before it told of {name}"
             self.told[line["step"]] = line
         assert "error" not in self.told[name], self.told[name]["error"]
@@ -92,7 +94,7 @@ def line(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Path]]:
         }
         address = {}
         for name, process in starting.items():
-            out, _ = process.communicate(timeout=WITHIN_S)
+            out, _ = patience.communicate(process, WITHIN_S)
             assert process.returncode == 0, out
             address[name] = json.loads(out)["addresses"][0]
         for a, b in (("near", "middle"), ("middle", "far")):

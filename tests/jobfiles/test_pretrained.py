@@ -25,6 +25,7 @@ def sentence_model() -> bytes:
 
 
 @pytest.mark.parametrize("count", [2, 3, 6])
+@pytest.mark.long
 def test_stages_of_a_transformer_have_equal_work(sentence_model: bytes, count: int) -> None:
     token_ids = np.random.default_rng(1).integers(1000, 20_000, (TEXTS, TOKENS))
     feed = {

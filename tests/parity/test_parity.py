@@ -44,6 +44,7 @@ JOBS_APART_NS = 200 * MILLISECOND
 
 
 @pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.long
 def test_heap_and_full_drivers_decide_alike(seed: int) -> None:
     scenario = scene(seed)
     outcomes = both(scenario, seed)
@@ -70,6 +71,7 @@ def _work() -> tuple[Action, ...]:
     return (*sends, job)
 
 
+@pytest.mark.long
 def test_they_decide_alike_over_69_sites_of_a_real_sky() -> None:
     scenario = Scenario(
         name="iridium",

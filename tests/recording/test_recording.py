@@ -6,6 +6,7 @@ import string
 import types
 import typing
 from enum import Enum
+from functools import cache
 from typing import Any, Literal, NewType, get_args, get_type_hints
 
 import msgspec
@@ -54,6 +55,7 @@ HEADER = RecordingHeader("1.2", "3.11", NodeConfig(NodeId("me"), "me"), "seed", 
 TEXT = st.text(string.ascii_letters + "é→", min_size=1, max_size=40)
 
 
+@cache  # hypothesis checks each new strategy
 def values(kind: Any) -> st.SearchStrategy[Any]:
     """Any value of a field of an event, small enough for the bounds of messages."""
     if isinstance(kind, NewType):

@@ -419,6 +419,7 @@ def test_every_daemon_reaches_every_satellite(source: int) -> None:
     assert earliest_arrival(plan, source, T0).reached() == tuple(range(plan.n_sites))
 
 
+@pytest.mark.long
 def test_links_of_metres_and_of_light_minutes_in_one_plan() -> None:
     """Buckets are as narrow as the shortest hop, and hops beyond the ring wait beside it."""
     light = {(0, 1): 30, (1, 2): 40, (0, 2): 71, (2, 3): 20 * MINUTE, (3, 4): 50, (4, 5): SECOND}

@@ -3,12 +3,18 @@
 from __future__ import annotations
 
 import os
-import shutil
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
+from typing import Any
+
+import pytest
 
 import meshd
+from meshd import kernels
+from meshd.adapters import compiler
+from meshd.kernels import all_kernels, cache, kernel
 
 ROOT = Path(meshd.__file__).parents[1]
 
@@ -25,19 +31,90 @@ def run_python(folder: Path, code: str) -> str:
     return done.stdout.strip()
 
 
-def test_a_change_in_any_kernel_invalidates_the_cache(tmp_path: Path) -> None:
+@pytest.fixture
+def sources(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
+    """The folder of kernels in a new installation, whose user has an empty home."""
+    monkeypatch.setattr(kernels, "_KERNELS", all_kernels().copy())
+    kernels._KERNELS.clear()
+    monkeypatch.setattr(cache, "_SOURCES", tmp_path)
+    monkeypatch.setattr(cache._config, "CACHE_DIR", "")
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+    monkeypatch.delenv("XDG_CACHE_HOME", raising=False)
+    (tmp_path / "visibility.py").write_text("# a thought\n")
+    cache.cache_folder.cache_clear()
+    yield tmp_path
+    cache.cache_folder.cache_clear()
+
+
+def double(number: float) -> float:
+    return 2 * number
+
+
+def is_compiled_anew(number: float = 21) -> bool:
+    """Whether the next process would compile `double`, which must work in any case."""
+    cache.cache_folder.cache_clear()
+    compiled: Any = kernel(double)
+    assert compiled(number) == 2 * number
+    return bool(compiled.stats.cache_misses)
+
+
+def test_a_change_in_any_kernel_invalidates_the_cache(sources: Path) -> None:
     """A kernel is inlined into its callers, in whatever file they are."""
-    for package in ("meshd", "protocols"):
-        shutil.copytree(
-            ROOT / package, tmp_path / package, ignore=shutil.ignore_patterns("__pycache__")
-        )
-    script = "from meshd.kernels import is_warm, mark_warm; print(is_warm())"
-    assert run_python(tmp_path, script) == "False"
-    run_python(tmp_path, f"{script}; mark_warm()")
-    assert run_python(tmp_path, script) == "True"
-    with (tmp_path / "meshd" / "kernels" / "visibility.py").open("a") as source:
-        source.write("# another thought\n")
-    assert run_python(tmp_path, script) == "False"
+    assert is_compiled_anew() and not cache.is_warm()
+    cache.mark_warm()
+    assert not is_compiled_anew() and cache.is_warm()
+    (sources / "visibility.py").write_text("# another thought\n")
+    assert is_compiled_anew() and not cache.is_warm()
+
+
+def test_the_cache_of_another_processor_is_left_alone(
+    sources: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert is_compiled_anew()
+    cache.mark_warm()
+    with monkeypatch.context() as elsewhere:
+        elsewhere.setattr(cache.binding, "get_host_cpu_name", lambda: "another")
+        cache.cache_folder.cache_clear()
+        assert not cache.is_warm() and cache.cached_kernels() == set()
+    assert not is_compiled_anew()
+
+
+def test_each_signature_has_its_code_and_a_damaged_one_is_replaced(sources: Path) -> None:
+    assert [is_compiled_anew(number) for number in (1, 0.25, 1, 0.25)] == [True, True, False, False]
+    for file in sources.rglob("*.code"):
+        file.write_bytes(file.read_bytes()[:-9])
+    assert [is_compiled_anew(), is_compiled_anew()] == [True, False]
+
+
+def test_a_read_only_cache_is_used(sources: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert is_compiled_anew()
+    cache.mark_warm()
+    monkeypatch.setattr(cache, "_can_write", lambda folder: False)  # modes do not stop root
+    assert not is_compiled_anew()
+
+
+def test_the_users_cache_stands_in_for_that_of_the_installation(sources: Path) -> None:
+    (sources / "__pycache__").touch()
+    assert [is_compiled_anew(), is_compiled_anew()] == [True, False]
+    assert len(list((sources / "home").rglob("*.code"))) == 1
+
+
+def test_without_any_cache_kernels_work_and_a_warning_says_what_to_do(
+    sources: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (sources / "__pycache__").touch()
+    (sources / "home").touch()
+    monkeypatch.setattr(compiler.warm_up, "compile_all", is_compiled_anew)
+    lines: list[str] = []
+    compiler.compile_kernels(lines.append)
+    assert lines[0].startswith("warning: ") and "NUMBA_CACHE_DIR" in lines[0]
+    assert is_compiled_anew() and not cache.is_warm()
+
+
+def test_the_warm_up_leaves_no_kernel_out() -> None:
+    """One that it missed would be compiled while a daemon's clock runs."""
+    compiler.compile_kernels(lambda line: None)
+    assert cache.is_warm() and all_kernels().keys() <= cache.cached_kernels()
 
 
 FIRST_ROUTES = """

@@ -226,7 +226,9 @@ def sky_timeline(name: str, objective: Objective = DELAY) -> Timeline:
     return timeline_of(plan, ends, (T0, T0 + length), objective)
 
 
-@pytest.mark.parametrize("name", SKIES)
+@pytest.mark.parametrize(
+    "name", [pytest.param(name, marks=[pytest.mark.long] * (name != "iridium")) for name in SKIES]
+)
 @pytest.mark.parametrize("objective", [DELAY, HOPS, ENERGY], ids=lambda o: o.name)
 def test_against_dense_sampling(name: str, objective: Objective) -> None:
     timeline = sky_timeline(name, objective)

@@ -27,6 +27,7 @@ from tests.mutants.catching_seeds import SEEDS
 from tests.mutants.hunt import MUTANTS
 
 
+@pytest.mark.long
 def test_every_promise_holds_in_drawn_meshes():
     """Those in which planted bugs are caught; `make long` runs 5,000 seeds."""
     campaign = run_campaign(SEEDS, 2, lambda campaign: None)

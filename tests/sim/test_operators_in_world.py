@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from meshd.core import BootstrapAddressChanged, ElementsReceived, Publish, RecordsLoaded
 from meshd.sky.element_schedule import ORBIT_TTL_NS, TICK_NS, orbit_of
 from meshd.sky.elements import Elements
@@ -99,6 +101,7 @@ def test_a_manoeuvre_is_heard_once_by_every_node() -> None:
     assert heard == [(name, "sat-0-1") for name in "abcde"]
 
 
+@pytest.mark.long
 def test_a_node_that_was_away_for_a_day_catches_up_in_seconds() -> None:
     """By the one address it was given: all that it had heard has expired meanwhile."""
     world = World(3, start=START, physics=ONE)

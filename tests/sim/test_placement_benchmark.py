@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import networkx
 import numpy as np
+import pytest
 from typer.testing import CliRunner
 
 from protocols.types import SECOND
@@ -55,6 +56,7 @@ def test_what_comes_from_afar_keeps_no_link_busy_before_it_is_there() -> None:
     assert arrivals == [way[-1][1] + sending_ns(10**6)]
 
 
+@pytest.mark.long
 def test_a_third_of_all_satellites_are_in_the_dark_and_work_from_batteries() -> None:
     night = replace(SMALL, crafts=True, night=True)
     lights = lights_of(night, snapshot_of(3))

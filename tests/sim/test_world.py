@@ -5,6 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
 from sample_worlds import CITIES, LIGHT, START, cabled, iridium, planned, submit
 
 from meshd.core import LinkUp
@@ -48,6 +49,7 @@ def test_another_seed_gives_another_trace():
     assert len({busy(seed).trace.hash for seed in range(3)}) == 3
 
 
+@pytest.mark.long
 def test_the_trace_does_not_depend_on_the_hash_seed():
     program = (
         "from test_world import busy; from sample_worlds import iridium, SECOND\n"

@@ -256,6 +256,7 @@ def test_j2_turns_an_ellipse_as_sgp4_does() -> None:
 # --- a million -----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_a_million_satellites_make_a_constellation() -> None:
     sky = sky_from_preset("odc-1m", [find_city("London")])
     assert sky.n_satellites == 999_900

@@ -14,6 +14,7 @@ from meshd.adapters.blob_store import BlobStore
 from meshd.core import Event, RunShard, ShardFinished, ShardLogged
 from meshd.workers.pool import ShardExecutor, WorkerPool
 from protocols.types import SECOND
+from tests import patience
 
 MB = 1_000_000
 
@@ -55,7 +56,7 @@ class ExecutorHarness:
         return shard.run
 
     async def answer(self, run: str) -> ShardFinished:
-        with trio.fail_after(30):
+        with patience.fail_after(30):
             while not (matches := [event for event in self.posted if event.run == run]):
                 await self._arrived.park()
         (finished,) = matches

@@ -21,6 +21,7 @@ from meshd.examples import DIGITS
 from meshd.workers.pool import WorkerPool
 from protocols.cid import cid_of
 from protocols.types import SECOND, Cid
+from tests import patience
 
 
 def npy(array: Any) -> bytes:
@@ -176,7 +177,7 @@ async def test_a_shard_of_a_hot_node_is_paused_between_periods_of_work(
     (worker,) = harness.pool._workers
     assert worker._process is not None
     process = psutil.Process(worker._process.pid)
-    with trio.fail_after(20):
+    with patience.fail_after(20):
         for status in (psutil.STATUS_STOPPED, psutil.STATUS_RUNNING, psutil.STATUS_STOPPED):
             while process.status() != status:  # noqa: ASYNC110 - a process sets no event
                 await trio.sleep(0.005)
@@ -237,6 +238,7 @@ async def test_commands_are_refused_unless_allowed(pool: WorkerPool, tmp_path: P
     assert (await strict.command("true")).code == "command-not-allowed"
 
 
+@pytest.mark.linux("/proc, and adopting processes that leave their group")
 async def test_a_command_sees_no_secrets_and_leaves_nothing(
     harness: ExecutorHarness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -262,8 +264,19 @@ async def test_a_command_sees_no_secrets_and_leaves_nothing(
         ("head -c 5000000 /dev/zero", "output-limit", "4000000"),
         ("head -c 5000000 /dev/zero > big; exit 1", "output-limit", "'big' was cut off"),
         ("head -c 5000000 /dev/zero > out/big; ls", "output-limit", "'out/big' was cut off"),
-        ("(setsid sleep 50 &) ; sleep 50", "wall-limit", "0.5 s"),
-        ("while :; do (setsid sleep 50 &) ; sleep 0.01; done", "wall-limit", "0.5 s"),
+        ("(sleep 50 &) ; sleep 50", "wall-limit", "0.5 s"),
+        pytest.param(
+            "(setsid sleep 50 &) ; sleep 50",
+            "wall-limit",
+            "0.5 s",
+            marks=pytest.mark.linux("setsid"),
+        ),
+        pytest.param(
+            "while :; do (setsid sleep 50 &) ; sleep 0.01; done",
+            "wall-limit",
+            "0.5 s",
+            marks=pytest.mark.linux("setsid"),
+        ),
     ],
 )
 async def test_how_commands_end(
@@ -288,6 +301,7 @@ async def test_a_missing_command_fails(harness: ExecutorHarness) -> None:
     assert (await harness.command()).code == "bad-input"
 
 
+@pytest.mark.linux("RLIMIT_DATA")
 async def test_a_command_takes_no_more_memory_than_allowed(harness: ExecutorHarness) -> None:
     allocating = "import sys; x = bytearray(600 << 20); print(len(x))"
     finished = await harness.command("/usr/bin/env", "python3", "-c", allocating)

@@ -11,6 +11,7 @@ from wasmtime import wat2wasm
 from meshd.core import ShardFinished
 from meshd.workers.pool import STDERR_BYTES_MAX
 from protocols.types import SECOND
+from tests import patience
 
 WASI = '(import "wasi_snapshot_preview1" "{}" (func ${} {}))'
 READ = WASI.format("fd_read", "read", "(param i32 i32 i32 i32) (result i32)")
@@ -208,7 +209,7 @@ async def test_standard_error_is_passed_on_at_once_and_up_to_a_limit(
 ) -> None:
     script = "echo begun >&2; until [ -e go ]; do sleep 0.05; done; echo over >&2"
     run_ = harness.order(kind="command", command=("sh", "-c", script))
-    with trio.fail_after(20):
+    with patience.fail_after(20):
         while not harness.logged:  # noqa: ASYNC110 - a list has no event to wait for
             await trio.sleep(0.02)
     assert (harness.logged[0].run, harness.logged[0].text) == (run_, "begun\n")

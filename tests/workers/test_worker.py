@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests import patience
+
 WORKER = [sys.executable, "-P", "-m", "meshd.workers.child.main"]
 
 
@@ -25,13 +27,17 @@ def test_a_worker_imports_no_network_and_no_keys() -> None:
 
 
 def test_a_worker_ends_when_its_daemon_is_gone(tmp_path: Path) -> None:
-    process = subprocess.run(WORKER, input=b"", capture_output=True, timeout=20, cwd=tmp_path)
+    process = subprocess.run(
+        WORKER, input=b"", capture_output=True, timeout=patience.HUNG_S, cwd=tmp_path
+    )
     assert process.returncode == 0
     assert b"ready" in process.stdout
 
 
 def test_malformed_data_on_its_pipe_ends_a_worker(tmp_path: Path) -> None:
     nonsense = b"\x00\x00\x00\x03abc"
-    process = subprocess.run(WORKER, input=nonsense, capture_output=True, timeout=20, cwd=tmp_path)
+    process = subprocess.run(
+        WORKER, input=nonsense, capture_output=True, timeout=patience.HUNG_S, cwd=tmp_path
+    )
     assert process.returncode != 0
     assert b"an assignment cannot be read" in process.stderr

@@ -12,6 +12,7 @@ from pathlib import Path
 from shutil import rmtree
 from typing import Any
 
+import psutil
 import pytest
 import trio
 
@@ -40,6 +41,7 @@ from sim.scenario.actions import (
 )
 from sim.scenario.schema import Cable, ContactWindow, LinkRules, Scenario
 from sim.scenario.topology import build_topology
+from tests import patience
 
 WITHIN_S = 60.0
 """Far beyond what anything here takes, on a computer that has other things to do."""
@@ -89,6 +91,7 @@ def codes(outcome: Outcome) -> list[str]:
     return ["" if packet.arrived_at else packet.lost or "held" for packet in outcome.packets]
 
 
+@pytest.mark.long
 def test_three_drivers_decide_alike(homes: Path) -> None:
     document = open_scenario("three-drivers")
     drivers: tuple[DriverName, ...] = ("heap", "full", "real")
@@ -103,6 +106,7 @@ def test_three_drivers_decide_alike(homes: Path) -> None:
     assert list(homes.iterdir()) == []
 
 
+@pytest.mark.long
 def test_partition_outage_and_restart_at_five_times_the_speed(homes: Path) -> None:
     def sends(at: int) -> tuple[Action, ...]:
         return tuple(
@@ -162,6 +166,7 @@ def test_what_a_daemon_refuses_reaches_whoever_asked() -> None:
         carried(scenario("1s"), lie, processes=1)
 
 
+@pytest.mark.long
 def test_a_cut_a_pause_and_a_skew_reach_the_daemons_of_other_processes() -> None:
     async def harm(mesh: RealMesh, player: ScenarioRunner) -> None:
         await player.run_until(mesh.start + 3 * SECOND)
@@ -223,34 +228,28 @@ def test_who_falls_behind_is_told_by_how_much_and_what_to_do(
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL, signal.SIGTERM])
+@pytest.mark.long
 def test_interrupted_it_leaves_no_process_and_no_home(homes: Path, number: signal.Signals) -> None:
     run = [sys.executable, "-m", "sim.cli", "run", "three-drivers", "--driver", "real", "--no-out"]
     with subprocess.Popen(run, stderr=subprocess.PIPE, text=True) as controller:
         trio.run(_until, lambda: len(list(homes.glob("*/process-*/*/store.db"))) == 9)
-        processes = _children(controller.pid)
+        processes = [child.pid for child in psutil.Process(controller.pid).children()]
         assert len(processes) == 2
         controller.send_signal(number)
-        _, said = controller.communicate(timeout=WITHIN_S)
+        _, said = patience.communicate(controller, WITHIN_S)
     assert controller.returncode == (130 if number is signal.SIGINT else -number)
     assert "Traceback" not in said
     trio.run(_until, lambda: not any(map(_lives, processes)) and not list(homes.iterdir()))
 
 
-def _children(parent: int) -> list[int]:
-    """Of all its threads: trio starts processes in one of its own."""
-    lists = Path(f"/proc/{parent}/task").glob("*/children")
-    return [int(word) for path in lists for word in path.read_text(encoding="ascii").split()]
-
-
 def _lives(process: int) -> bool:
     try:
-        state = Path(f"/proc/{process}/stat").read_text(encoding="ascii")
-    except FileNotFoundError:
+        return psutil.Process(process).status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
         return False
-    return state.rpartition(")")[2].split()[0] != "Z"
 
 
 async def _until(holds: Callable[[], bool]) -> None:
-    with trio.fail_after(WITHIN_S):
+    with patience.fail_after(WITHIN_S):
         while not holds():  # noqa: ASYNC110 - other processes set no event
             await trio.sleep(0.05)

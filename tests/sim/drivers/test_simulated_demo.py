@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 
+import pytest
 import trio
 
 from meshd.cli.demo import broken_promises
@@ -54,6 +55,7 @@ def a_run(seed: int, folder: Path) -> Run:
     return Run(found[0], told, events)
 
 
+@pytest.mark.long
 def test_the_demo_keeps_its_promises_in_simulated_time(tmp_path: Path) -> None:
     run = a_run(1, tmp_path / "one")
     facts, told = run.facts, run.told

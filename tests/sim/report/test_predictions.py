@@ -127,6 +127,7 @@ def transmission_ns(outcome: Outcome, hops: dict[tuple[str, str], int], grounds:
 
 
 @pytest.mark.parametrize("which", ["real", "shell"])
+@pytest.mark.long
 def test_what_is_beyond_a_prediction_is_told_in_its_parts(
     which: str, request: pytest.FixtureRequest
 ):
@@ -143,7 +144,7 @@ def on_an_open_path(packet: PacketOutcome) -> bool:
     return packet.path == packet.predicted_path and (packet.excess_ns or 0) < 50 * MICROSECOND
 
 
-@pytest.mark.parametrize("which", ["real", "shell"])
+@pytest.mark.parametrize("which", ["real", pytest.param("shell", marks=pytest.mark.long)])
 def test_packets_arrive_when_predicted_plus_their_transmission(
     which: str, request: pytest.FixtureRequest
 ):

@@ -109,6 +109,7 @@ def test_what_was_run_is_not_run_again_unless_the_scenario_is_another(line: Path
     assert place.stat().st_mtime_ns != before
 
 
+@pytest.mark.long
 def test_an_interrupted_sweep_goes_on_to_the_same_table(tmp_path: Path):
     """Six runs of some tenths of a second each; Ctrl-C when the second has ended."""
     line = tmp_path / "line.toml"
@@ -151,6 +152,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
         yield local.scheduler_address
 
 
+@pytest.mark.long
 def test_a_dask_cluster_gives_the_same_table(line: Path, tmp_path: Path, cluster: str):
     script = tmp_path / "extra.py"
     script.write_text("async def experiment(mesh):\n    mesh.measure('seed_s', mesh.seed)\n")

@@ -1,0 +1,71 @@
+"""Help, the version, and completion in real shells."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from typer.main import get_command
+
+from meshd.cli import SECTIONS, app
+from meshd.client import Job, Mesh
+from meshd.distribution import installed_version
+from tests.cli.conftest import Homes, meshd, up
+
+SCRIPTS = {
+    "bash": """eval "$(meshd completion bash)"; COMP_WORDS=($LINE)
+        COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); _meshd_completion meshd; echo "${COMPREPLY[@]}" """,
+    "zsh": """compdef() :; _arguments() { echo $1 | cut -d'"' -f2 }; eval "$(meshd completion zsh)"
+        words=(${=LINE}); CURRENT=$#words; _meshd_completion""",
+    "fish": 'meshd completion fish | source; complete -C "$LINE"',
+}
+
+
+def offered(*words: str) -> list[str]:
+    typed = {"COMP_WORDS": " ".join(["meshd", *words]), "COMP_CWORD": str(len(words))}
+    run = meshd(_MESHD_COMPLETE="complete_bash", **typed)
+    assert (run.code, run.err) == (0, "")
+    return run.out.split()
+
+
+def test_every_command_is_in_one_section_of_the_help() -> None:
+    listed = [name for names in SECTIONS.values() for name in names]
+    assert sorted(listed) == sorted(get_command(app).commands)
+    assert "\nRun a daemon:\n  up " in meshd("--help").out
+    assert meshd().err == meshd("-h").out
+
+
+def test_the_version_is_a_flag_too() -> None:
+    assert meshd("--version").out == f"meshd {installed_version()}\n"
+
+
+@pytest.mark.parametrize("shell", SCRIPTS)
+def test_a_shell_completes_the_name_of_a_node(shell: str, mesh: Homes, tmp_path: Path) -> None:
+    if shutil.which(shell) is None:
+        pytest.skip(f"{shell} is not installed")
+    environment = {
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        "HOME": str(tmp_path),
+        "MESHD_HOME": str(mesh["alice"]),
+        "LINE": "meshd ping car",
+    }
+    assert subprocess.check_output([shell, "-c", SCRIPTS[shell]], env=environment) == b"carol\n"
+
+
+def test_names_of_a_daemon_are_offered_as_plain_words(tmp_path: Path) -> None:
+    home = ("--home", str(tmp_path))
+    assert offered("ping", *home, "") == []
+    up(tmp_path, "--name", "New York; $(id)", "--allow-command")
+    try:
+        Mesh(tmp_path).submit(Job(kind="command", command=["true"]), id="first")
+        assert offered("job", "show", *home, "f") == ["first"]
+        assert offered("ping", *home, "") == ["new-york-id"]
+        assert meshd("send", "new-york-id", "hello", home=tmp_path).code == 0
+        cid = meshd("blob", "put", __file__, home=tmp_path).out.strip()
+        assert offered("blob", "get", *home, cid[:12]) == [cid]
+    finally:
+        meshd("down", home=tmp_path)

@@ -1,0 +1,122 @@
+"""Every documented command works as it is written: each page in order, in one shell.
+
+The reader's home is empty. Two things are replaced, so that a mesh of the person who runs the tests
+is left alone: the folder /tmp/mesh, and fixed ports. `pytest -s` shows what the commands print.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import socket
+import subprocess
+import sys
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+
+import psutil
+import pytest
+
+from tests import patience
+from tests.docs.blocks import BLOCKS, ROOT, Block, Step, blocks_in
+
+PAGES = sorted({block.page for block in BLOCKS if block.steps and not block.not_run})
+ERROR = re.compile(r"^meshd: .* (\[[a-z-]+\])$", re.MULTILINE)
+EXACT = re.compile(r"(cat|python) |meshd (route|links|region show) .*--(at|from) 20")
+"""Commands that print the same each time."""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("page", PAGES)
+def test_a_reader_can_follow_the_page(page: str, tmp_path_factory: pytest.TempPathFactory) -> None:
+    blocks = [block for block in BLOCKS if block.page == page]
+    assert faults_of(blocks, tmp_path_factory.mktemp("r")) == []
+
+
+@pytest.mark.parametrize(
+    ("console", "fault"),
+    [
+        ("$ false", "exit code 1"),
+        ("$ meshd status | head -1", "unexpected error"),
+        ("$ true\nmeshd: no such thing [not-found]", "unexpected error"),
+        ("$ true\nan answer", "no output"),
+        ("$ cat /tmp/mesh/x\ntwo", "other output"),
+        pytest.param("$ sleep 60 &", "still runs", marks=pytest.mark.long),
+    ],
+)
+def test_a_wrong_page_is_noticed(console: str, fault: str, tmp_path: Path) -> None:
+    page = f"<!-- file: /tmp/mesh/x -->\n```text\none\n```\n```console\n{console}\n```\n"
+    (noticed,) = faults_of(blocks_in("", f"```sh\nmkdir /tmp/mesh\n```\n{page}"), tmp_path)
+    assert fault in noticed
+
+
+def faults_of(blocks: list[Block], folder: Path) -> list[str]:
+    """Follow the blocks in a folder; what went otherwise than they say."""
+    script, steps = [], []
+    for block in blocks:
+        if block.file:
+            script.append(f"printf %s {shlex.quote(block.text)} >{block.file}")
+        for step in () if block.not_run else block.steps:
+            out = folder / str(len(steps))
+            script.append(f"{{ {step.typed}\n}} >{out}.out 2>&1; echo $? >{out}.code")
+            steps.append((step, out))
+    text = re.sub(r"/tmp/mesh\b", str(folder / "mesh"), "\n".join(script))
+    try:
+        run_shell(re.sub(r"(?<=127\.0\.0\.1:)\d+", lambda port: free_port(port[0]), text), folder)
+    finally:
+        faults = [f"{command} still runs" for command in end_processes(folder / "home")]
+    for step, out in steps:
+        printed = out.with_suffix(".out").read_text(encoding="utf-8")
+        sys.stdout.write(f"$ {step.typed}\n{printed}")
+        if fault := fault_of(step, int(out.with_suffix(".code").read_text()), printed):
+            faults.append(f"{step.typed}: {fault}: {printed}")
+    return faults
+
+
+def fault_of(step: Step, code: int, printed: str) -> str | None:
+    errors = ERROR.findall(step.shown)
+    if ERROR.findall(printed) != errors or "Traceback" in printed:
+        return "unexpected error, or none"
+    if bool(code) != bool(errors):
+        return f"exit code {code}"
+    if step.shown and not printed:
+        return "no output"
+    return "other output" if EXACT.match(step.typed) and printed != step.shown else None
+
+
+def run_shell(script: str, folder: Path) -> None:
+    """As in a checkout, with the commands on the PATH and nothing else set."""
+    home, checkout = folder / "home", folder / "checkout"
+    home.mkdir()
+    checkout.mkdir()
+    for name in ("meshd", "sim"):
+        (checkout / name).symlink_to(ROOT / name)
+    environment = {"HOME": str(home), "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    shell = subprocess.Popen(
+        ["bash", "-c", script], cwd=checkout, env=environment, stdin=subprocess.DEVNULL
+    )
+    patience.communicate(shell, 180)
+
+
+def end_processes(home: Path) -> list[str]:
+    """Kill those that the reader with this home has left; their command lines."""
+
+    def readers() -> list[psutil.Process]:
+        everyone = psutil.process_iter(["environ", "cmdline"])
+        return [each for each in everyone if (each.info["environ"] or {}).get("HOME") == str(home)]
+
+    with suppress(AssertionError):  # a daemon lets go of its home a moment before it ends
+        patience.until(lambda: not readers(), 1)
+    left = readers()
+    for process in left:
+        with suppress(psutil.NoSuchProcess):
+            process.kill()
+    return [shlex.join(process.info["cmdline"]) for process in left]
+
+
+@cache
+def free_port(instead_of: str) -> str:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return str(server.getsockname()[1])
