@@ -62,9 +62,9 @@ if [ -n "$$python" ] || ! suits "$$env/bin/python" pip; then \
 fi; \
 echo "Installing what $$lock pins"; \
 add_uv "$$env"; \
+add --require-hashes -r "$$lock"; \
 : 'Release 0.1.0 was a distribution called meshd, with the same files.'; \
-"$$env/bin/uv" pip uninstall --quiet --python "$$env/bin/python" meshd meshd-orbit; \
-add --require-hashes -r "$$lock"
+"$$env/bin/uv" pip uninstall --quiet --python "$$env/bin/python" meshd meshd-orbit
 endef
 
 # Shell: the absolute $$prefix and the $$env below it. Not every shell expands PREFIX=~/there.

@@ -15,14 +15,24 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta
 
+from meshd.adapters.address import host_and_port, split_address
 from meshd.names import did_you_mean
 from meshd.power.spacecraft import spacecraft_named
 from protocols.errors import InputError
 
 HOME_VARIABLE = "MESHD_HOME"
 PREFIX = "MESHD_"
-LISTS = ("listen", "catalog", "stations", "trust", "bootstrap", "link", "label")
+FILE = "config.toml"
+LISTS = ("listen", "announce", "catalog", "stations", "trust", "bootstrap", "link", "label")
 """Keys with several values; a single one needs no brackets."""
+
+RIVALS = {
+    "constellation": "catalog",
+    "catalog": "constellation",
+    "satellite": "city",
+    "city": "satellite",
+}
+"""Keys that exclude each other: a flag or a variable replaces its rival in the file."""
 
 Text = Annotated[str, Meta(max_length=1_024)]
 
@@ -35,7 +45,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     listen: Annotated[tuple[Text, ...], Meta(min_length=1, max_length=8)] = (
         "/ip4/127.0.0.1/tcp/0",
     )
-    """Addresses to listen on, as others dial them; port 0 takes a free one."""
+    """Addresses to listen on, or HOST:PORT; 0.0.0.0 is all of this machine, port 0 a free one."""
+    announce: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
+    """Addresses that others are to dial instead, such as a mapped port."""
     constellation: Text = ""
     """The sky: a preset or a constellation code."""
     catalog: Annotated[tuple[Text, ...], Meta(max_length=1_024)] = ()
@@ -106,7 +118,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     @property
     def accepts_remote_jobs(self) -> bool:
         if self.accept_jobs == "auto":
-            return all(_is_loopback(address) for address in self.listen)
+            return all(
+                _is_loopback(split_address(address)[1]) for address in self.listen + self.announce
+            )
         return self.accept_jobs == "yes"
 
     @property
@@ -129,19 +143,12 @@ def load_config(
     home: Path, flags: Mapping[str, Any], environ: Mapping[str, str] | None = None
 ) -> Config:
     """Merge the sources. Raises InputError "bad-config" naming the source and the key."""
-    env = os.environ if environ is None else environ
-    merged: dict[str, Any] = {**_from_file(home / "config.toml"), **_from_environment(env)}
-    merged |= {key: value for key, value in flags.items() if value is not None}
+    layers = _layers(home, flags, os.environ if environ is None else environ)
+    merged = {key: value for layer in layers for key, value in layer.items()}
     config = _convert(merged, "the command line")
     if config.constellation and config.catalog:
         raise InputError("bad-config", "give either a constellation or a catalog, not both")
-    for address in config.listen:
-        if address.startswith(("/ip4/0.0.0.0/", "/ip6/::/")):
-            raise InputError(
-                "bad-config",
-                f"other nodes cannot dial --listen {address}: name an address of this machine, "
-                "such as /ip4/192.0.2.7/tcp/4001",
-            )
+    _check_addresses(config)
     _check_api(config)
     spacecraft_named(config.craft)
     if config.satellite and config.city:
@@ -152,6 +159,41 @@ def load_config(
             f"{config.site!r} needs a sky: add --constellation PRESET or --catalog FILE",
         )
     return config
+
+
+def sources_of(home: Path, flags: Mapping[str, Any]) -> dict[str, str]:
+    """Where each setting comes from: "flag", the name of a variable, FILE or "default"."""
+    file, environment, given = _layers(home, flags, os.environ)
+    return (
+        dict.fromkeys(Config.__struct_fields__, "default")
+        | dict.fromkeys(file, FILE)
+        | {key: PREFIX + key.upper() for key in environment}
+        | dict.fromkeys(given, "flag")
+    )
+
+
+def _layers(
+    home: Path, flags: Mapping[str, Any], environ: Mapping[str, str]
+) -> list[dict[str, Any]]:
+    """The settings that count of the file, the environment and the flags."""
+    environment = _from_environment(environ)
+    given = {key: value for key, value in flags.items() if value is not None}
+    above = environment | given
+    replaced = {*above, *(rival for key, rival in RIVALS.items() if above.get(key))}
+    file = {key: value for key, value in read_settings(home).items() if key not in replaced}
+    _convert(file, str(home / FILE))
+    return [file, environment, given]
+
+
+def _check_addresses(config: Config) -> None:
+    """Raises InputError "bad-address" too."""
+    for address in config.listen:
+        split_address(address)
+    for address in config.announce:
+        host, port = host_and_port(split_address(address)[1])
+        if host in ("0.0.0.0", "::") or not port:
+            message = f"no node can dial --announce {address}: name a host and its port"
+            raise InputError("bad-config", message)
 
 
 def _check_api(config: Config) -> None:
@@ -168,16 +210,17 @@ def _check_api(config: Config) -> None:
         raise InputError("bad-config", message)
 
 
-def _from_file(path: Path) -> dict[str, Any]:
+def read_settings(home: Path) -> dict[str, Any]:
+    """The keys of config.toml as they stand. Raises InputError "bad-config"."""
+    path = home / FILE
     try:
-        with path.open("rb") as file:
-            data = tomllib.load(file)
+        return tomllib.loads(path.read_text(encoding="utf-8-sig"))
     except FileNotFoundError:
         return {}
+    except UnicodeDecodeError:
+        raise InputError("bad-config", f"{path}: save it as UTF-8") from None
     except (OSError, tomllib.TOMLDecodeError) as error:
         raise InputError("bad-config", f"{path}: {error}") from None
-    _convert(data, str(path))
-    return data
 
 
 def _from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
@@ -191,11 +234,16 @@ def _from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
     return settings
 
 
+def check_key(key: str, source: str) -> None:
+    """Raises InputError "bad-config" with the nearest key."""
+    if key not in Config.__struct_fields__:
+        hint = did_you_mean(key, Config.__struct_fields__)
+        raise InputError("bad-config", f"{source}: unknown key {key!r}{hint}")
+
+
 def _convert(data: dict[str, Any], source: str) -> Config:
     for key in data:
-        if key not in Config.__struct_fields__:
-            hint = did_you_mean(key, Config.__struct_fields__)
-            raise InputError("bad-config", f"{source}: unknown key {key!r}{hint}")
+        check_key(key, source)
     for key in LISTS:
         if isinstance(data.get(key), str):
             data[key] = [data[key]] if data[key] else []
@@ -206,4 +254,4 @@ def _convert(data: dict[str, Any], source: str) -> Config:
 
 
 def _is_loopback(address: str) -> bool:
-    return address.startswith(("/ip4/127.", "/ip6/::1/", "/unix/"))
+    return address.startswith(("/ip4/127.", "/ip6/::1/", "/dns/localhost/", "/dns4/localhost/"))

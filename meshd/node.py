@@ -11,6 +11,7 @@ from random import Random
 
 from meshd.blobs.blobs import Blobs
 from meshd.core import (
+    AddressesChanged,
     BlobFailed,
     BlobKept,
     BlobOpened,
@@ -80,11 +81,19 @@ from meshd.trust.trust import Trust
 from protocols.bounds import ADDRESSES_MAX
 from protocols.forward import Accepted, Authenticator, Packet, Refused
 from protocols.gossip import Ask, Digest, Have, Listing, Records
+from protocols.link import Instance
 from protocols.record import Presence, Signer, Verifier
 from protocols.types import Duration, Instant, NodeId
 
 RESERVED_PORTS = ("job", "guard", "blob", "letter", "parcel", "ping", "report")
 """Ports of the node's own machines; payloads for all other ports are for applications."""
+
+REVISION = 1
+"""Of a node's decisions. A recording names its own and replays by it; release 0.1.0 has 0.
+
+1: exactly one end of a new link compares digests; own statements outlive a jump of the clock; a
+second daemon with this key is reported; a new route wakes letters.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +114,9 @@ class NodeConfig:
     """Mission time per real time: time-outs that wait for computers are as many times longer."""
     labels: tuple[str, ...] = ()
     """Labels by which jobs choose nodes."""
+    instance: Instance | None = None
+    """Of a daemon on a machine of its own, which can be moved and copied: it shows this to its
+    neighbours, and dials back those that it loses (`forwarding/callers.py`)."""
 
     def presence(self, addresses: tuple[str, ...]) -> Presence:
         """The statement in which the node describes itself."""
@@ -123,16 +135,22 @@ class Node:
         signer: Signer,
         verifier: Verifier,
         authenticator: Authenticator,
+        revision: int = REVISION,
     ) -> None:
         self.config = config
+        self._revision = revision
         me = config.node
         self.router = Router(me, config.pace)
         self.trust = Trust(me, config.trust, verifier)
-        self.neighbours = Neighbours(me, config.name, self.router, self.trust, config.beat_ns)
+        self.neighbours = Neighbours(
+            me, config.name, self.router, self.trust, config.beat_ns, config.instance
+        )
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
         self.forwarder = Forwarder(me, self.router, self.neighbours, authenticator)
         self.membership = Membership(me, self.router)
-        self.gossip = Gossip(me, rng, signer, verifier, self.trust, self.router.local_health)
+        self.gossip = Gossip(
+            me, rng, signer, verifier, self.trust, self.router.local_health, revision
+        )
         self.blobs = Blobs(me, self.router)
         self.letters = Letters(me, self.router)
         receipt_signer = ReceiptSigner(me, signer, verifier, self.blobs.pins.take_byte_hops)
@@ -169,9 +187,7 @@ class Node:
         started = (trust, membership, gossip, blobs, neighbours, bootstrap, forwarder, letters)
         return {
             Started: (*started, scheduler, services),
-            LinkUp: (neighbours,),
-            LinkDown: (neighbours,),
-            LinkFailed: (neighbours,),
+            **dict.fromkeys((LinkUp, LinkDown, LinkFailed, AddressesChanged), (neighbours,)),
             FrameReceived: (neighbours,),
             RecordsLoaded: (gossip,),
             StandingLinkRequested: (neighbours,),
@@ -189,7 +205,7 @@ class Node:
             StatementAccepted: (trust, router, membership, neighbours, scheduler),
             VerdictChanged: (router, scheduler),
             TrustRevoked: (router, gossip, neighbours, membership, scheduler),
-            RoutesChanged: (forwarder, blobs),
+            RoutesChanged: (forwarder, blobs, letters) if self._revision else (forwarder, blobs),
             PayloadOffered: (forwarder,),
             PayloadArrived: (forwarder, blobs, letters, scheduler, echo),
             PayloadLost: (blobs, letters, scheduler),
@@ -214,7 +230,7 @@ class Node:
         """Take one event; return the effects for the driver, in order."""
         self._commits = False
         effects = self._wake(now) if isinstance(event, TimerFired) else self._deliver(event, now)
-        if isinstance(event, Started):
+        if isinstance(event, Started | AddressesChanged):
             presence = self.config.presence(event.addresses[:ADDRESSES_MAX])
             effects += self._deliver(Publish(presence, PRESENCE_TTL_NS), now)
         return worker_orders_first(effects) if self._commits else effects

@@ -2,7 +2,7 @@
 
 | where                      | messages                                                        |
 |----------------------------|-----------------------------------------------------------------|
-| stream `/meshd/link/1.0.0` | Hello, Heartbeat, Bye, Packet, Accepted, Refused,               |
+| stream `/meshd/link/1.0.0` | Hello, Instance, Heartbeat, Bye, Packet, Accepted, Refused,     |
 |                            | Digest, Listing, Have, Ask, Records                             |
 | packet port "job"          | Probe, Bid, Offer, InputsReady, Accept, Decline, Renew,         |
 |                            | Steal, Yield, NotLeader, Adopt, LogOutput, CheckpointSaved,     |
@@ -35,10 +35,21 @@ from protocols.gossip import Ask, Digest, Have, Listing, Records
 from protocols.guard import GuardMessage
 from protocols.job import JobMessage
 from protocols.letter import LetterMessage
-from protocols.link import Bye, Heartbeat, Hello
+from protocols.link import Bye, Heartbeat, Hello, Instance
 
 LinkMessage: TypeAlias = (
-    Hello | Heartbeat | Bye | Packet | Accepted | Refused | Digest | Listing | Have | Ask | Records
+    Hello
+    | Instance
+    | Heartbeat
+    | Bye
+    | Packet
+    | Accepted
+    | Refused
+    | Digest
+    | Listing
+    | Have
+    | Ask
+    | Records
 )
 
 T = TypeVar("T")

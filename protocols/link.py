@@ -17,6 +17,9 @@ VERSION = 5
 FEATURES = ("bye",)
 """Optional features of this end by name: new ones need no other version."""
 
+INSTANCE_FEATURE = "instance"
+"""Named in addition by a node that sends and reads `Instance`."""
+
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
     """The first frame on a link, from both ends; answered once, which measures the round trip.
@@ -47,6 +50,19 @@ class Bye(msgspec.Struct, frozen=True, array_like=True, tag="bye"):
 
     code: Code
     message: Text
+
+
+class Instance(msgspec.Struct, frozen=True, array_like=True, tag="instance"):
+    """One run of a daemon, and its mission clock. Only for nodes with the feature "instance"."""
+
+    id: Name
+    """Random, and new at each start: two at once behind one node id are a copied home."""
+    epoch: Nanoseconds = 0
+    anchor: Nanoseconds = 0
+    """The real time at which mission time was `epoch`; both are 0 for UTC."""
+    speed: Annotated[float, Meta(ge=0, le=10_000)] = 1.0
+    duplicate: bool = False
+    """The sender has just refused a second daemon with the receiver's key."""
 
 
 class Heartbeat(msgspec.Struct, frozen=True, array_like=True, tag="beat"):

@@ -122,7 +122,7 @@ class Replayer:
         self.header = header
         self.hand = RecordedSigner(header.node.node, verifier)
         keys = self.hand.sign, verifier, self.hand.authenticate
-        self.node = Node(header.node, Random(header.seed), *keys)
+        self.node = Node(header.node, Random(header.seed), *keys, header.revision)
         self.events = self.effects = 0
         self.first = self.last = header.started_at
         self.ended = "cut"

@@ -5,7 +5,9 @@ An address is what a daemon can dial: an IP address or a DNS name, a TCP port, a
 
 from __future__ import annotations
 
+import base64
 import re
+from contextlib import suppress
 from ipaddress import IPv4Address, IPv6Address
 
 from protocols.errors import InputError
@@ -19,13 +21,24 @@ _VALUE_OF = {letter: value for value, letter in enumerate(_ALPHABET)}
 # Identity multihash (code 0, 36 bytes) of the protobuf PublicKey {1: Ed25519 (1), 2: 32 bytes}:
 # https://github.com/libp2p/specs/blob/master/peer-ids/peer-ids.md
 _ED25519_PREFIX = bytes.fromhex("002408011220")
+_CID_PREFIX = bytes.fromhex("0172")  # version 1, libp2p-key
 
+_HOST_AND_PORT = re.compile(r"(?:\[([^/]+)\]|([^/:]+)):([0-9]{1,9})(/.*)?")
 _DNS_NAME = re.compile(r"(?=.{1,253}$)[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9])?")
 
 
 def node_id_of(public_key: bytes) -> NodeId:
     """The libp2p peer id, base58btc, of 32 bytes of an Ed25519 public key."""
     return NodeId(_to_base58(_ED25519_PREFIX + public_key))
+
+
+def in_base58(text: str) -> NodeId:
+    """A node id in its other form, a CID (`bafz...`), as `12D3...`. Any other text stays."""
+    with suppress(ValueError):
+        raw = base64.b32decode(text[1:], casefold=True)
+        if text.startswith(("b", "B")) and raw.startswith(_CID_PREFIX + _ED25519_PREFIX):
+            return NodeId(_to_base58(raw.removeprefix(_CID_PREFIX)))
+    return NodeId(text)
 
 
 def public_key_of(node: str) -> bytes:
@@ -43,9 +56,11 @@ def public_key_of(node: str) -> bytes:
 def split_address(text: str) -> tuple[NodeId | None, str]:
     """The node id in an address, if there is one, and the address without it.
 
-    InputError "bad-address" names the part that is wrong.
+    HOST:PORT stands for its multiaddr. InputError "bad-address" names the part that is wrong.
     """
-    parts = text.split("/")
+    short = _HOST_AND_PORT.fullmatch(text)
+    whole = multiaddr_of(short[1] or short[2], int(short[3])) + (short[4] or "") if short else text
+    parts = whole.split("/")
     if len(parts) < 5 or parts[0]:
         raise _bad(text, "an address is /ip4|ip6|dns|dns4|dns6/HOST/tcp/PORT/p2p/ID")
     kind, host, transport, port = parts[1:5]
@@ -60,11 +75,12 @@ def split_address(text: str) -> tuple[NodeId | None, str]:
         return None, where
     if len(rest) != 2 or rest[0] != "p2p":
         raise _bad(text, f"after the port only /p2p/ID may stand, not {'/' + '/'.join(rest)!r}")
+    node = in_base58(rest[1])
     try:
-        public_key_of(rest[1])
+        public_key_of(node)
     except InputError as error:
         raise _bad(text, error.message) from error
-    return NodeId(rest[1]), where
+    return node, where
 
 
 def validate_address(text: str) -> tuple[NodeId, str]:
@@ -77,9 +93,21 @@ def validate_address(text: str) -> tuple[NodeId, str]:
         raise InputError(
             "address-without-id",
             f"{text!r} has no node id; add /p2p/ID, the id that `meshd id` prints "
-            f"on that node. Example: {EXAMPLE}",
+            f"on that node. Example: {where}/p2p/12D3KooW...",
         )
     return node, f"{where}/p2p/{node}"
+
+
+def multiaddr_of(host: str, port: int) -> str:
+    """Of an IP address or a name."""
+    kind = "ip6" if ":" in host else "ip4" if host.replace(".", "").isdigit() else "dns"
+    return f"/{kind}/{host}/tcp/{port}"
+
+
+def host_and_port(address: str) -> tuple[str, int]:
+    """Of a multiaddr that was checked."""
+    _, _, host, _, port, *_ = address.split("/")
+    return host, int(port)
 
 
 def _check_host(text: str, kind: str, host: str) -> None:

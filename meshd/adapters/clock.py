@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import ctypes
 import math
 import time
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 
 from protocols.errors import InputError
-from protocols.types import SECOND, Instant
+from protocols.types import MINUTE, SECOND, Duration, Instant
 
 _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _WITH_SLEEP = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+_TIME_ERROR = 5  # sys/timex.h
+_TIMEX_BYTES = 512  # more than a struct timex has anywhere
+
+SLEW_MAX_NS = MINUTE
+"""A step back that is waited out. Other nodes refuse statements from further ahead."""
 
 
 def monotonic_with_sleep_ns() -> int:
@@ -22,8 +28,10 @@ def monotonic_with_sleep_ns() -> int:
 class MissionClock:
     """`now` = epoch + (real - anchor) * speed, and never goes back.
 
-    Real time is UTC as read once, continued by the monotonic clock: steps of the system clock do
-    not affect the mission. `epoch` None starts at real time; `anchor_real` None anchors there too.
+    Without an epoch and at speed 1 it follows UTC: forward at once; back by running at half its
+    speed until UTC has caught up, unless it `is_lost`. Otherwise real time is UTC as read once,
+    continued by the monotonic clock. `epoch` None starts at real time; `anchor_real` None anchors
+    there too.
     Processes with the same epoch, anchor and speed share one mission time.
     """
 
@@ -38,9 +46,10 @@ class MissionClock:
     ) -> None:
         if not (math.isfinite(speed) and speed > 0):
             raise InputError("bad-speed", f"the speed is {speed}; it must be more than 0")
-        self._monotonic_ns = monotonic_ns
-        self._start_monotonic, self._start_real = monotonic_ns(), time_ns()
-        anchor = self._start_real if anchor_real is None else anchor_real
+        self._monotonic_ns, self._time_ns = monotonic_ns, time_ns
+        self._last_monotonic, self._last_real = monotonic_ns(), time_ns()
+        self.follows_utc = epoch is None and speed == 1
+        anchor = self._last_real if anchor_real is None else anchor_real
         self.epoch: Instant = anchor if epoch is None else epoch
         self.anchor_real: Instant = anchor
         self.speed = speed
@@ -53,8 +62,24 @@ class MissionClock:
         return self.epoch + since_anchor * self._up // self._down
 
     def real(self) -> Instant:
-        """UTC at start plus the monotonic time since."""
-        return self._start_real + self._monotonic_ns() - self._start_monotonic
+        """Real time, which never goes back."""
+        monotonic = self._monotonic_ns()
+        passed_ns = monotonic - self._last_monotonic
+        real = self._last_real + passed_ns
+        if self.follows_utc:
+            utc = self._time_ns()
+            if real - utc <= SLEW_MAX_NS:
+                real = max(utc, real - passed_ns // 2)
+            self._last_monotonic, self._last_real = monotonic, real
+        return real
+
+    def ahead_ns(self) -> Duration:
+        """How far it is ahead of the UTC that it follows."""
+        return max(0, self.real() - self._time_ns()) if self.follows_utc else 0
+
+    def is_lost(self) -> bool:
+        """Whether UTC was set back by more than is waited out."""
+        return self.ahead_ns() > SLEW_MAX_NS
 
     def real_seconds_until(self, instant: Instant) -> float:
         """Real seconds until a mission instant (0 when past), rounded up."""
@@ -64,18 +89,11 @@ class MissionClock:
         return math.nextafter(-(-wait * self._down // self._up) / SECOND, math.inf)
 
 
-class HeldClock(MissionClock):
-    """Stands at its epoch until it is released: a slow start then costs no mission time."""
-
-    def __init__(self, epoch: Instant, speed: float) -> None:
-        self._released_at: int | None = None
-        super().__init__(epoch, speed, monotonic_ns=self._since_release_ns)
-
-    def release(self) -> None:
-        self._released_at = monotonic_with_sleep_ns()
-
-    def _since_release_ns(self) -> int:
-        return 0 if self._released_at is None else monotonic_with_sleep_ns() - self._released_at
+def is_synchronised() -> bool:
+    """Whether the kernel holds its clock for synchronised (ntp_adjtime(2)), or will not say."""
+    library = ctypes.CDLL(None)
+    ask = getattr(library, "ntp_adjtime", None) or getattr(library, "adjtimex", None)
+    return ask is None or ask(ctypes.create_string_buffer(_TIMEX_BYTES)) != _TIME_ERROR
 
 
 def parse_instant(text: str) -> Instant:
@@ -96,6 +114,12 @@ def parse_epoch(text: str) -> tuple[Instant, Instant | None]:
     """
     mission, at, real = text.partition("@")
     return parse_instant(mission), parse_instant(real) if at else None
+
+
+def format_epoch(mission: Instant, real: Instant) -> str:
+    """What `parse_epoch` reads, to the microsecond."""
+    moments = (_UNIX_EPOCH + timedelta(microseconds=ns // 1000) for ns in (mission, real))
+    return "@".join(moment.isoformat().replace("+00:00", "Z") for moment in moments)
 
 
 def _bad_time(text: str, why: str) -> InputError:

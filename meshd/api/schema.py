@@ -149,6 +149,14 @@ class PowerStatus(msgspec.Struct):
     light_changes_at: str | None
 
 
+class Problem(msgspec.Struct):
+    """Something around a daemon that its owner should mend."""
+
+    code: str
+    message: str
+    advice: str
+
+
 class DaemonStatus(DaemonIdentity):
     """How a daemon is doing."""
 
@@ -177,6 +185,7 @@ class DaemonStatus(DaemonIdentity):
     events_handled: int
     recording: RecordingStatus | None
     warnings: list[str]
+    problems: list[Problem]
     power: PowerStatus | None
     """Null on mains power."""
 

@@ -7,6 +7,7 @@ imports them when it runs.
 
 from __future__ import annotations
 
+import re
 import sys
 from collections.abc import Callable
 from typing import Annotated, Any
@@ -14,11 +15,12 @@ from typing import Annotated, Any
 import typer
 from typer._click.exceptions import ClickException, NoArgsIsHelpError
 from typer._completion_classes import completion_init
-from typer.core import TyperGroup
+from typer.core import TyperCommand, TyperGroup
 
 from meshd.cli import (
     blob,
     completion,
+    config,
     connect,
     demo,
     doctor,
@@ -31,6 +33,7 @@ from meshd.cli import (
     sky,
     status,
     topology,
+    unit,
     up,
 )
 from meshd.cli.output import FAILED, INTERRUPTED, USAGE, print_error, print_status
@@ -44,7 +47,7 @@ EPILOG = (
 
 SECTIONS = {
     "Try it": ("demo", "example"),
-    "Run a daemon": ("up", "down", "drain", "unit"),
+    "Run a daemon": ("up", "down", "drain", "config", "unit"),
     "Look at it": ("status", "id", "events", "doctor"),
     "Join a mesh": ("connect", "disconnect", "bootstrap", "operator", "peers", "nodes"),
     "Run work": ("job", "region"),
@@ -68,6 +71,19 @@ class _Sectioned(TyperGroup):
                 )
 
 
+class _Command(TyperCommand):
+    """Takes a negative number, or a point such as -17.8,179.9, for an argument and no option."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        options = {
+            name for each in self.get_params(ctx) for name in each.opts + each.secondary_opts
+        }
+        before_end = args[: args.index("--")] if "--" in args else args
+        unknown = [a for a in before_end if a.startswith("-") and a.split("=")[0] not in options]
+        ctx.ignore_unknown_options = all(re.fullmatch(r"-[\d.][\d.,+ NSEW-]*", a) for a in unknown)
+        return super().parse_args(ctx, args)
+
+
 def _group(help: str, *commands: Callable[..., None]) -> typer.Typer:
     group = typer.Typer(
         help=help,
@@ -79,7 +95,7 @@ def _group(help: str, *commands: Callable[..., None]) -> typer.Typer:
         rich_markup_mode=None,
     )
     for command in commands:
-        group.command(command.__name__.rstrip("_"), epilog=EPILOG)(command)
+        group.command(command.__name__.rstrip("_"), cls=_Command, epilog=EPILOG)(command)
     return group
 
 
@@ -89,7 +105,7 @@ app = _group(
     up.up,
     up.down,
     up.drain,
-    up.unit,
+    unit.unit,
     status.status,
     status.id_,
     status.peers,
@@ -115,6 +131,9 @@ app = _group(
     completion.completion,
 )
 GROUPS = {
+    "config": _group(
+        "The settings of a home: show and change them.", config.show, config.set_, config.unset
+    ),
     "job": _group(
         "Submit work to the mesh, follow it, fetch its results.",
         job.submit,

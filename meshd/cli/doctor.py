@@ -124,8 +124,15 @@ def _daemon(client: Client) -> Iterator[Finding]:
     yield Finding("daemon", "ok", f"{status['name']} is up, process {status['pid']}")
     yield _trust(status["trust"])
     yield from _links(status)
+    problems = status.get("problems", ())  # a daemon of 0.1.0 has none
+    for each in problems:
+        mild = each["code"] == "address-gone"
+        yield Finding(
+            each["code"], "warning" if mild else "failed", each["message"], each["advice"]
+        )
     ahead = status["clock_ahead_s"]
-    if ahead is not None and abs(ahead) > CLOCK_WARNING_S:
+    explained = any(problem["code"] == "clock-mismatch" for problem in problems)
+    if ahead is not None and abs(ahead) > CLOCK_WARNING_S and not explained:
         state: Literal["failed", "warning"] = (
             "failed" if abs(ahead) > CLOCK_FAILURE_S else "warning"
         )
@@ -156,6 +163,8 @@ def _trust(trust: dict[str, Any]) -> Finding:
 
 def _links(status: dict[str, Any]) -> Iterator[Finding]:
     for refusal in status["refused_by"]:
+        if refusal["code"] == "duplicate-key":
+            continue  # it is among the problems
         found = f"{refusal['name']} refuses this node ({refusal['code']}): {refusal['message']}"
         yield Finding("links", "failed", found, "ask its operator what it requires")
     missing = status["links_missing"]

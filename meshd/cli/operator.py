@@ -15,6 +15,7 @@ from typing import Annotated, Any, Literal, TypeAlias
 import msgspec
 import typer
 
+from meshd.adapters.address import in_base58, public_key_of
 from meshd.cli.output import (
     Home,
     Json,
@@ -106,11 +107,11 @@ def sign(
 
     Example: meshd operator sign 12D3KooW... --site iridium-1-1 --days 90
     """
-    from meshd.adapters.address import public_key_of
     from meshd.adapters.certificate_authority import CertificateAuthority
     from meshd.adapters.trust_files import certificate_text
     from meshd.sky.timescale import format_time
 
+    node = in_base58(node)
     public_key_of(node)
     authority = CertificateAuthority.open(folder_of(operator))
     begin, length = _instant(at) - EARLY_NS, round(days * 24 * HOUR)
@@ -147,7 +148,7 @@ def revoke(
     from meshd.adapters.certificate_authority import CertificateAuthority
 
     authority = CertificateAuthority.open(folder_of(operator))
-    record, revoked = authority.revoke(which, _instant(at))
+    record, revoked = authority.revoke(in_base58(which), _instant(at))
     published = True
     try:
         publish_records(Client(home), [record])
@@ -208,12 +209,12 @@ def grant(
 
     Example: meshd operator grant --operator acme --kind onnx --slots 8 --hours 2
     """
-    from meshd.adapters.address import public_key_of
     from meshd.adapters.certificate_authority import CertificateAuthority
     from meshd.api import auth
 
     until = _instant(at) + round(hours * HOUR)
     if client:
+        client = in_base58(client)
         public_key_of(client)
     bounds = auth.CapabilityBounds(
         until, tuple(kind or ()), slots, NodeId(client) if client else None

@@ -6,7 +6,6 @@ Data goes to stdout; status lines, warnings and errors go to stderr.
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Annotated, Any, TypeAlias
@@ -114,8 +113,7 @@ def print_warning(line: str) -> None:
 
 def print_json(answer: Any) -> None:
     """Data on stdout, as one line of JSON."""
-    sys.stdout.write(msgspec.json.encode(answer).decode() + "\n")
-    sys.stdout.flush()
+    typer.echo(msgspec.json.encode(answer))  # as bytes: UTF-8 in any locale
 
 
 def print_table(head: Sequence[str], rows: Sequence[Sequence[object]], empty: str) -> None:

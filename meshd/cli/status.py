@@ -72,6 +72,8 @@ def status(home: Home = None, json: Json = False) -> None:
     )
     for line in answer["warnings"]:
         print_warning(line)
+    for problem in answer.get("problems", ()):  # a daemon of 0.1.0 has none
+        print_warning(f"{problem['message']}; {problem['advice']}")
 
 
 def _plan(plan: dict[str, Any]) -> str:

@@ -1,4 +1,4 @@
-"""The commands that start and stop a daemon: up, down, drain and unit.
+"""The commands that start and stop a daemon: up, down and drain.
 
 Each flag of `meshd up` is a key of `config.toml` too (`meshd/config.py`).
 """
@@ -6,17 +6,16 @@ Each flag of `meshd up` is a key of `config.toml` too (`meshd/config.py`).
 from __future__ import annotations
 
 import fcntl
-import getpass
-import shlex
-import sys
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Annotated, Any
 
 import typer
 
+from meshd.adapters.address import split_address
 from meshd.adapters.processes import processor_seconds
+from meshd.cli.config import describe_remembered, remember
 from meshd.cli.detach import fork_daemon
 from meshd.cli.output import (
     OPEN_WARNING,
@@ -28,7 +27,7 @@ from meshd.cli.output import (
     split_names,
 )
 from meshd.client.connection import Client
-from meshd.config import LISTS, Config, home_folder, load_config
+from meshd.config import LISTS, Config, home_folder, load_config, read_settings
 from meshd.watchdog import Watchdog
 from protocols.errors import MeshError
 
@@ -36,6 +35,7 @@ STALL_S = 30.0
 """A daemon that is asked to stop may do nothing for so long."""
 
 POLL_S = 0.05
+WAIT_VARIABLE = "MESHD_WAIT_FOR_CLOCK"
 
 
 def _flag(*names: str, help: str) -> Any:
@@ -51,6 +51,13 @@ NameFlag = Annotated[Text, _flag("--name", help="A name for this node.")]
 ListenFlag = Annotated[
     Texts,
     _flag("--listen", help="Address to listen on [/ip4/127.0.0.1/tcp/0]; repeatable."),
+]
+AnnounceFlag = Annotated[
+    Texts,
+    _flag(
+        "--announce",
+        help="Address for others to dial, as a mapped port [this machine's]; repeatable.",
+    ),
 ]
 SatelliteFlag = Annotated[Text, _flag("--satellite", help="The satellite that this node is.")]
 CityFlag = Annotated[Text, _flag("--city", help="The station that this node is.")]
@@ -139,6 +146,14 @@ RecordFlag = Annotated[
 RecordMaxFlag = Annotated[
     Number, _flag("--record-max-mb", help="Size at which the recording ends, in MB [1024].")
 ]
+WaitFlag = Annotated[
+    bool,
+    typer.Option(
+        "--wait-for-clock",
+        envvar=WAIT_VARIABLE,
+        help="First wait until the clock is synchronised, 60 s at most.",
+    ),
+]
 DetachFlag = Annotated[
     bool, typer.Option("--detach", "-d", help="Run in the background, log to a file.")
 ]
@@ -148,6 +163,7 @@ def up(
     context: typer.Context,
     name: NameFlag = None,
     listen: ListenFlag = None,
+    announce: AnnounceFlag = None,
     satellite: SatelliteFlag = None,
     city: CityFlag = None,
     constellation: ConstellationFlag = None,
@@ -176,23 +192,55 @@ def up(
     log_json: LogJsonFlag = None,
     record: RecordFlag = None,
     record_max_mb: RecordMaxFlag = None,
+    wait_for_clock: WaitFlag = False,
     detach: DetachFlag = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
     """Start a daemon; it runs until Ctrl-C, or `meshd down`.
 
+    Flags are remembered for the next start (meshd config show), except --record, --epoch, --speed
+    and --upsets.
+
     Example: meshd up --name alice --detach
     """
+    _start(home, _flags(context.params), wait_for_clock, detach, json)
+
+
+def _start(
+    home: Path | None, flags: dict[str, Any], wait_for_clock: bool, detach: bool, json: bool
+) -> None:
     folder = home_folder(home)
-    config = load_config(folder, _flags(context.params))
-    if detach and (facts := fork_daemon(folder)) is not None:
+    config = load_config(folder, flags)
+    _check_new_addresses(flags["listen"] or (), folder)
+    remembered = describe_remembered(folder, config, flags)
+
+    def started(facts: Mapping[str, Any]) -> None:
+        remember(folder, config, flags)
+        for line in remembered:
+            print_status(line)
         _introduce(facts, json, home)
+
+    def started_in_background(facts: Mapping[str, Any]) -> None:
+        _introduce(facts, False, home)
+
+    if detach and (facts := fork_daemon(folder)) is not None:
+        started(facts)
         return
-    run_daemon = _import_daemon()
-    run_daemon(
-        folder, config, lambda facts: _introduce(facts, json and not detach, home), print_status
-    )
+    on_started = started_in_background if detach else started
+    _import_daemon()(folder, config, on_started, print_status, wait_for_clock)
+
+
+def _check_new_addresses(listen: Sequence[str], home: Path) -> None:
+    """One that this machine once had is a warning of the daemon; one it never had is a mistake."""
+    from meshd.adapters.interfaces import own_ip, read_interfaces
+
+    for address in listen:
+        known = address in read_settings(home).get("listen", ())
+        if not known and own_ip(split_address(address)[1]) is None:
+            own = ", ".join(["127.0.0.1", *read_interfaces()])
+            message = f"{address} is not of this machine, which has {own}; 0.0.0.0 is all of them"
+            raise MeshError("cannot-listen", f"{message}, and --announce names a mapped port")
 
 
 def _import_daemon() -> Callable[..., None]:
@@ -282,49 +330,3 @@ def drain(home: Home = None, json: Json = False) -> None:
         print_json(rest)
     else:
         print_status(f"drained: {rest['shards']} shards and {rest['packets']} packets remain here")
-
-
-UNIT = """\
-[Unit]
-Description=meshd, one node of a mesh of satellites
-After=network-online.target
-Wants=network-online.target
-
-[Service]
-Type=notify{user}
-ExecStart={start}
-Restart=on-failure
-RestartSec=2
-TimeoutStartSec=120
-TimeoutStopSec=30
-KillMode=mixed
-UMask=0077
-NoNewPrivileges=yes
-PrivateTmp=yes
-ProtectSystem=strict
-ReadWritePaths={home}
-LimitNOFILE=65536
-
-[Install]
-WantedBy={target}
-"""
-
-
-def unit(
-    system: Annotated[
-        bool, typer.Option("--system", help="A unit of the machine, not of your user.")
-    ] = False,
-    home: Home = None,
-) -> None:
-    """Print a systemd unit that runs the daemon of this home.
-
-    Put the flags of the daemon into the config.toml of its home.
-
-    Example: meshd unit > ~/.config/systemd/user/meshd.service
-    """
-    folder = home_folder(home)
-    start = shlex.join([sys.executable, "-m", "meshd.cli", "up", "--home", str(folder)])
-    target = "multi-user.target" if system else "default.target"
-    # As root the daemon would make its key and files root's, in the home of this user.
-    user = f"\nUser={getpass.getuser()}" if system else ""
-    typer.echo(UNIT.format(start=start, home=folder, target=target, user=user), nl=False)

@@ -41,6 +41,7 @@ from meshd.core.effects import (
     WriteBlob,
 )
 from meshd.core.events import (
+    AddressesChanged,
     BlobKept,
     BlobOpened,
     BlobRejected,
@@ -93,6 +94,7 @@ from meshd.core.signals import (
 from protocols.types import Instant
 
 __all__ = [
+    "AddressesChanged",
     "BlobFailed",
     "BlobKept",
     "BlobOpened",
@@ -182,6 +184,7 @@ Event: TypeAlias = (
     | ServiceRequested
     | ServiceEnded
     | Draining
+    | AddressesChanged
     | Leaving
     | ShardFinished
     | ShardLogged

@@ -112,6 +112,13 @@ class Draining:
 
 
 @dataclass(frozen=True, slots=True)
+class AddressesChanged:
+    """The machine has moved to another network; other nodes can dial these addresses now."""
+
+    addresses: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class Leaving:
     """The daemon is about to stop on purpose: tell the mesh that it is no failure."""
 

@@ -29,11 +29,9 @@ from meshd.daemon.shutdown import Shutdown
 class DaemonApi:
     """The handlers of one daemon, whose links are up."""
 
-    def __init__(
-        self, context: DaemonContext, links: Libp2pLinks, addresses: tuple[str, ...]
-    ) -> None:
-        self.nodes = NodesApi(context, links, addresses)
+    def __init__(self, context: DaemonContext, links: Libp2pLinks) -> None:
         self.events = EventLog(context)
+        self.nodes = NodesApi(context, links, self.events)
         self.metrics = MetricsCollector(context, links, self.events)
         self.links = LinksApi(context)
         self.records = RecordsApi(context)

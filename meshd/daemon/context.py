@@ -16,6 +16,7 @@ from meshd.adapters.recorder import Recorder
 from meshd.adapters.store import Store
 from meshd.config import Config
 from meshd.daemon.driver import Driver
+from meshd.daemon.listeners import Listeners
 from meshd.daemon.node_names import NodeNames
 from meshd.daemon.planner import PlanSource
 from meshd.node import Node
@@ -42,6 +43,7 @@ class DaemonContext:
     node: Node
     driver: Driver
     names: NodeNames
+    listeners: Listeners
     store: Store
     blobs: BlobStore
     recorder: Recorder | None

@@ -7,6 +7,7 @@ simulator replaces. The parts of a daemon know neither: they are given its `Daem
 from __future__ import annotations
 
 import math
+import secrets
 import sys
 from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
@@ -39,6 +40,8 @@ from meshd.daemon.context import DaemonContext, LightDelay
 from meshd.daemon.driver import Driver, NodePorts
 from meshd.daemon.element_updates import read_updates
 from meshd.daemon.handlers.clients import ClientsApi
+from meshd.daemon.listeners import Listeners
+from meshd.daemon.machine_watch import watch_addresses, watch_clock
 from meshd.daemon.node_names import NodeNames
 from meshd.daemon.planner import ContactPlanner, PendingUpdates, PlanSource, plan_source_of
 from meshd.daemon.security import (
@@ -52,11 +55,12 @@ from meshd.daemon.upset_injector import UpsetInjector, upset_strength
 from meshd.distribution import installed_version
 from meshd.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.jobs.shard_runner import WorkPolicy
-from meshd.node import Node, NodeConfig
+from meshd.node import REVISION, Node, NodeConfig
 from meshd.power.spacecraft import spacecraft_named
 from meshd.recording import Journal, RecordingHeader
 from meshd.workers.pool import ShardExecutor, WorkerPool
 from protocols.errors import MeshError
+from protocols.link import Instance
 from protocols.types import SECOND, NodeId
 
 if TYPE_CHECKING:
@@ -64,7 +68,6 @@ if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
 MEGABYTE = 1 << 20
-PORT_FILE = "listening"
 
 
 @dataclass(slots=True)
@@ -78,6 +81,8 @@ class DaemonEnvironment:
     pool: WorkerPool
     plans: ContactPlanner = field(default_factory=ContactPlanner)
     verifier: SignatureCache = field(default_factory=SignatureCache)
+    standalone: bool = False
+    """Its one daemon follows the machine, which may sleep, move or be copied; a fleet does not."""
 
     def identity(self, daemon: Daemon) -> Identity:
         """Its key, made at its first start."""
@@ -145,9 +150,13 @@ class Daemon:
         if self.plan_source is not None and config.site:
             self.site = self.plan_source.sky.names[self.plan_source.sky.index_of(config.site)]
         self.name = config.name or self.site
-        self.addresses: tuple[str, ...] = ()
         self.started_at = 0
         self._stop = trio.Event()
+
+    @property
+    def addresses(self) -> tuple[str, ...]:
+        """Those that other nodes dial."""
+        return self.context.listeners.announced
 
     def stop(self) -> None:
         """Ask the daemon to end, once it has drained."""
@@ -197,6 +206,7 @@ class Daemon:
             node=self.node,
             driver=self.driver,
             names=NodeNames(self.identity.node_id, self.node.router),
+            listeners=Listeners(self.home, config, self.identity.node_id),
             store=self.store,
             blobs=self.blobs,
             recorder=self.recorder,
@@ -228,6 +238,7 @@ class Daemon:
             bootstrap=bootstrap_of(config),
             pace=math.ceil(max(1.0, clock.speed)),
             labels=config.label,
+            instance=_new_instance(clock) if self.shared.standalone else None,
         )
 
     def _make_recorder(self, node_config: NodeConfig, seed: str | int) -> Recorder | None:
@@ -244,6 +255,7 @@ class Daemon:
             self.started_at,
             clock.epoch,
             clock.speed,
+            REVISION,
         )
         path = Path(self.config.record).expanduser()
         return Recorder(path, Journal(header), self.config.record_max_mb * MEGABYTE)
@@ -251,7 +263,7 @@ class Daemon:
     async def _live(self, task_status: TaskStatus[None]) -> None:
         async with trio.open_nursery() as nursery:
             await self._start_links(nursery)
-            self.api = api = DaemonApi(self.context, self.links, self.addresses)
+            self.api = api = DaemonApi(self.context, self.links)
             ports = NodePorts(
                 clock=self.shared.node_clock(self),
                 links=self.links,
@@ -267,27 +279,33 @@ class Daemon:
             await nursery.start(self.driver.run, ports, self.addresses)
             await nursery.start(self._load_plans)
             app = control_app(OPERATIONS, api.bind)
-            await nursery.start(serve_control_socket, app, self.home)
             if self.config.metrics:
                 metrics = metrics_app(api.metrics.text)
                 await nursery.start(serve_tcp, metrics, self.config.metrics, "--metrics")
             if self.config.api:
                 guarded = CapabilityGuard(app, partial(check_api_access, self.context))
                 await nursery.start(serve_tcp, guarded, self.config.api, "--api")
-            task_status.started()
-            await self._stop.wait()
+            await nursery.start(serve_control_socket, app, self.home)  # last: it means "up"
+            async with trio.open_nursery() as watchers:
+                if self.shared.standalone:
+                    watchers.start_soon(watch_clock, self.context)
+                    watchers.start_soon(watch_addresses, self.context, self.links)
+                task_status.started()
+                await self._stop.wait()
+                watchers.cancel_scope.cancel()  # a daemon that drains is not to start anew
             await api.shutdown.leave()
             nursery.cancel_scope.cancel()
 
     async def _start_links(self, nursery: trio.Nursery) -> None:
-        """Listen where this daemon listened before, so that addresses given out stay true."""
-        before = self._addresses_before()
+        if self.shared.standalone:
+            await self.context.listeners.survey()
+        first, *others = self.context.listeners.choices()
         try:
-            await self._listen(nursery, before or self.config.listen)
+            await self._listen(nursery, first)
         except MeshError as error:
-            if not before or error.code != "cannot-listen":
+            if not others or error.code != "cannot-listen":
                 raise
-            await self._listen(nursery, self.config.listen)
+            await self._listen(nursery, others[0])
 
     async def _listen(self, nursery: trio.Nursery, listen: tuple[str, ...]) -> None:
         shared = self.shared
@@ -302,19 +320,7 @@ class Daemon:
             transport=shared.transport(self),
             now=shared.clock.now,
         )
-        self.addresses = await nursery.start(self.links.run)
-        bare = [address.partition("/p2p/")[0] for address in self.addresses]
-        asked = "\n".join(self.config.listen)
-        (self.home / PORT_FILE).write_text("\n".join([asked, "", *bare]), encoding="utf-8")
-
-    def _addresses_before(self) -> tuple[str, ...]:
-        """The addresses of the last run, if it was asked to listen on the same."""
-        try:
-            text = (self.home / PORT_FILE).read_text(encoding="utf-8")
-        except FileNotFoundError:
-            return ()
-        asked, _, bare = text.partition("\n\n")
-        return tuple(bare.split("\n")) if asked == "\n".join(self.config.listen) else ()
+        self.context.listeners.on_bound(await nursery.start(self.links.run))
 
     async def _load_plans(
         self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED
@@ -326,3 +332,9 @@ class Daemon:
                 task_status.started()
                 task_status = trio.TASK_STATUS_IGNORED
         task_status.started()
+
+
+def _new_instance(clock: MissionClock) -> Instance:
+    if clock.follows_utc:
+        return Instance(secrets.token_hex(8))
+    return Instance(secrets.token_hex(8), clock.epoch, clock.anchor_real, clock.speed)

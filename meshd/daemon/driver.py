@@ -148,6 +148,10 @@ class Driver:
         self._inbox.append(event)
         self._wakeup.set()
 
+    def report(self, note: Note) -> None:
+        """Show subscribers something that happened around the node, not in it."""
+        self._notify(note)
+
     async def submit(self, event: Event) -> None:
         """Give the node an event; return once it is handled and what it changed is on disk."""
         self.post(event)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from meshd.adapters.address import in_base58
 from meshd.names import fold, not_found
 from meshd.routing.router import Router
 from protocols.errors import InputError, NotFound
@@ -35,8 +36,8 @@ class NodeNames:
         """
         members = self._router.members
         known = sorted({*members, *more, self._me})
-        if text in known:
-            return NodeId(text)
+        if in_base58(text) in known:
+            return in_base58(text)
         wanted = fold(text)
         matches = [node for node in known if node in members and wanted in self._folded(node)]
         if not matches and len(text) >= ID_TAIL_MIN:

@@ -56,6 +56,10 @@ class PendingUpdates:
         """From now on these are the updates."""
         self.updates = updates
         self._skies = {}
+        self.wake()
+
+    def wake(self) -> None:
+        """Have the planner look again, at the updates and at the clock."""
         self.news.set()
         self.news = trio.Event()
 

@@ -7,19 +7,25 @@ import logging
 import os
 import signal
 import socket
-from collections.abc import Callable
-from contextlib import suppress
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import trio
 from msgspec import to_builtins
 
+from meshd.adapters.clock import is_synchronised
 from meshd.adapters.compiler import compile_kernels
 from meshd.adapters.log_file import LogFile
 from meshd.api.schema import FollowRequest, JsonObject
 from meshd.config import Config
+from meshd.core import Note
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
+from meshd.daemon.machine_watch import ClockSetBack
 from meshd.routing.warm_up import load_compiled
 from protocols.errors import MeshError
 
@@ -31,6 +37,9 @@ Tell = Callable[[str], None]
 
 START_STALL_S = 120
 """How long systemd is to wait for a start after each sign of progress."""
+
+CLOCK_WAIT_S = 60
+RETRY_S = 30.0
 
 NO_FILES_S = 60.0
 """Between two warnings that no file descriptor is left."""
@@ -45,7 +54,9 @@ COLLECTIONS = 20
 """Of young objects before older ones are looked through; and of those before all are."""
 
 
-def run_daemon(home: Path, config: Config, started: OnStarted, tell: Tell) -> None:
+def run_daemon(
+    home: Path, config: Config, started: OnStarted, tell: Tell, wait_for_clock: bool = False
+) -> None:
     """Live until SIGINT, SIGTERM or `meshd down`. Raises MeshError when it cannot.
 
     `started` gets the daemon's identity once its control socket answers; `tell` gets lines for
@@ -56,17 +67,59 @@ def run_daemon(home: Path, config: Config, started: OnStarted, tell: Tell) -> No
         tell(f"meshd: {line}")
         notify_systemd(f"EXTEND_TIMEOUT_USEC={START_STALL_S * 1_000_000}")
 
-    compile_kernels(report)  # a daemon without a sky searches its standing links with them, too
-    load_compiled(planned=bool(config.constellation or config.catalog))
+    with _ending_on_sigterm():
+        compile_kernels(report)  # a daemon without a sky searches its standing links with them too
+        load_compiled(planned=bool(config.constellation or config.catalog))
+        if wait_for_clock:
+            await_synchronised_clock(report)
     logging.getLogger("trio.serve_listeners").addFilter(_NoFilesWarning(tell))
+    reset: Note | None = None
+    while True:
+        try:
+            return trio.run(_main, home, config, started, tell, reset)
+        except BaseExceptionGroup as group:
+            error = first_error(group)
+            if isinstance(error, ClockSetBack):
+                report(f"the clock was set back by {error.seconds} s: starting anew from the store")
+                reset = Note("clock-reset", {"seconds": error.seconds})
+            elif reset and isinstance(error, MeshError) and error.code == "certificate-not-yet":
+                report(f"process {os.getpid()} waits: by the clock, its certificate has not begun")
+                with _ending_on_sigterm():
+                    time.sleep(RETRY_S)
+            else:
+                raise error from group
+
+
+@contextmanager
+def _ending_on_sigterm() -> Iterator[None]:
+    """Outside trio's loop. Process 1 of a container ignores a signal that has no handler."""
+    before = signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     try:
-        trio.run(_main, home, config, started, tell)
-    except BaseExceptionGroup as group:
-        raise first_error(group) from group
+        yield
+    finally:
+        signal.signal(signal.SIGTERM, before)
 
 
-async def _main(home: Path, config: Config, started: OnStarted, tell: Tell) -> None:
-    shared = DaemonEnvironment.for_config(config)
+def await_synchronised_clock(report: Tell) -> None:
+    """A unit of a user cannot wait for time-sync.target, so its daemon does."""
+    if is_synchronised():
+        return
+    report(f"waiting until the clock is synchronised, {CLOCK_WAIT_S} s at most")
+    for waited_s in range(1, CLOCK_WAIT_S + 1):
+        time.sleep(1)
+        if is_synchronised():
+            report("the clock is synchronised")
+            return
+        if waited_s == CLOCK_WAIT_S // 2:
+            report(f"waiting for the clock: {CLOCK_WAIT_S - waited_s} s more")
+    report("warning: the clock is not synchronised (NTP); starting all the same")
+
+
+async def _main(
+    home: Path, config: Config, started: OnStarted, tell: Tell, reset: Note | None
+) -> None:
+    """One life of the node; `reset` says why the last one ended."""
+    shared = replace(DaemonEnvironment.for_config(config), standalone=True)
     daemon = Daemon(home, config, shared)
     for line in daemon.plan_source.warnings(shared.clock.now()) if daemon.plan_source else ():
         tell(f"meshd: warning: {line}")
@@ -77,7 +130,12 @@ async def _main(home: Path, config: Config, started: OnStarted, tell: Tell) -> N
         await nursery.start(shared.pool.run)
         async with trio.open_nursery() as life:
             await life.start(_live, daemon, life.cancel_scope)
-            started(to_builtins(daemon.api.nodes.identity()))
+            for problem in daemon.context.listeners.problems:
+                tell(f"meshd: warning: {problem.message}; {problem.advice}")
+            if reset is None:
+                started(to_builtins(daemon.api.nodes.identity()))
+            else:
+                daemon.driver.report(reset)
             life.start_soon(_log, daemon)
             freeze_garbage()
             notify_systemd("READY=1")
@@ -147,6 +205,7 @@ def freeze_garbage() -> None:
     A full collection looks through all that lives, a third of a second where many daemons do, and
     their timers wait: what is there now is not looked through again.
     """
+    gc.unfreeze()  # what an earlier start has left
     gc.collect()
     gc.freeze()
     gc.set_threshold(NEW_OBJECTS, COLLECTIONS, COLLECTIONS)

@@ -15,11 +15,12 @@ from typing import TYPE_CHECKING
 
 import trio
 
+from meshd.adapters.clock import MissionClock
 from meshd.config import Config
 from meshd.core import RecordsLoaded
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.planner import PlanSource
-from protocols.types import NodeId
+from protocols.types import SECOND, Instant, NodeId
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
@@ -124,3 +125,30 @@ async def open_fleet(
         if fleet is not None and not keep:
             with trio.CancelScope(shield=True):
                 await trio.to_thread.run_sync(fleet.remove_homes)
+
+
+class HeldClock(MissionClock):
+    """Mission time that stands at its epoch until it is started; then real time, times `speed`.
+
+    So it takes no mission time to start daemons, however slow the machine is.
+    """
+
+    def __init__(self, epoch: Instant, speed: float) -> None:
+        super().__init__(epoch, speed)
+        self._held = True
+
+    async def start_at(self, real: Instant) -> None:
+        """Return at that real instant, with the epoch just past. All processes have one UTC."""
+        self.anchor_real = real
+        await trio.sleep(max(0, real - self.real()) / SECOND)
+        while self.real() < real:
+            await trio.lowlevel.checkpoint()
+        self._held = False
+
+    def now(self) -> Instant:
+        return self.epoch if self._held else super().now()
+
+    def real_seconds_until(self, instant: Instant) -> float:
+        if self._held and instant > self.epoch:
+            return float("inf")
+        return super().real_seconds_until(instant)

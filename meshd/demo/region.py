@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 import trio
 
-from meshd.adapters.clock import HeldClock, parse_instant
+from meshd.adapters.clock import parse_instant
 from meshd.api.job_schema import ServiceDetail, StartServiceRequest
 from meshd.config import Config
 from meshd.contacts import ContactPlan
@@ -21,7 +21,7 @@ from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.handlers.services import ServicesApi
 from meshd.daemon.up import first_error
 from meshd.demo.constellation import EPOCH, Tell, start_daemons
-from meshd.demo.fleet import open_fleet
+from meshd.demo.fleet import HeldClock, open_fleet
 from meshd.sky import find_city
 from meshd.watchdog import Watchdog
 from meshd.workers.pool import WorkerPool
@@ -72,7 +72,7 @@ async def _run(place: str, tell: Tell) -> RegionFacts:
         await nursery.start(shared.pool.run)
         await shared.pool.start_all()
         await start_daemons(fleet, config, tell, choose=partial(_passing, region))
-        clock.release()
+        await clock.start_at(clock.real())
         services = fleet.daemons[city].api.services
         await services.start(StartServiceRequest(NAME, _turn(region), EVERY_S))
         tell(f"a service counts over {city}, while time runs {SPEED:g} times as fast")

@@ -10,8 +10,11 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from itertools import takewhile
 
+import msgspec
+
 import protocols
 from meshd.core import (
+    AddressesChanged,
     CloseLink,
     Effect,
     Event,
@@ -33,6 +36,7 @@ from meshd.core import (
     TimerFired,
     TrustRevoked,
 )
+from meshd.forwarding.callers import Callers
 from meshd.forwarding.dialing import NOT_DIALLED_NS, DialBackoff, DialRoles, dial_timeout_ns
 from meshd.forwarding.failure_detector import FailureDetector, HandshakeResult
 from meshd.forwarding.handshake import (
@@ -48,7 +52,7 @@ from meshd.trust.trust import Trust
 from protocols import LinkMessage
 from protocols.errors import ProtocolError
 from protocols.forward import Packet
-from protocols.link import FEATURES, VERSION, Bye, Heartbeat, Hello
+from protocols.link import FEATURES, INSTANCE_FEATURE, VERSION, Bye, Heartbeat, Hello, Instance
 from protocols.priority import Priority
 from protocols.record import Presence
 from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
@@ -61,6 +65,8 @@ EDGE_NS = 2 * SECOND
 contact has ended as expected."""
 
 STANDING_MAX = 64
+
+DUPLICATE = "duplicate-key"
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,6 +84,9 @@ class Neighbour:
     """How far our clock was ahead of its clock at the handshake, roughly."""
     features: tuple[str, ...] = ()
     """The optional features in its hello."""
+    instance: Instance | None = None
+    dialled_back: bool = False
+    """We dialled only because it had a standing link to us before."""
 
 
 class Neighbours:
@@ -87,8 +96,15 @@ class Neighbours:
     """
 
     def __init__(
-        self, me: NodeId, name: str, router: Router, trust: Trust, beat_ns: Duration = 0
+        self,
+        me: NodeId,
+        name: str,
+        router: Router,
+        trust: Trust,
+        beat_ns: Duration = 0,
+        instance: Instance | None = None,
     ) -> None:
+        self._instance = instance
         self._me = me
         self._name = name
         self._router = router
@@ -103,6 +119,7 @@ class Neighbours:
         self.refusals = LinkRefusals()
         self._roles = DialRoles(me)
         self._wanted = StandingLinks()
+        self._callers = Callers(router.pace)
         self._required: dict[NodeId, tuple[str, ...]] = {}
         """All nodes that need a link now, with the addresses to dial."""
         self._open_sites: frozenset[int] = frozenset()
@@ -149,11 +166,16 @@ class Neighbours:
         if isinstance(event, TimerFired):
             return self._wake(now)
         self._moved = True
+        return self._on_change(event, now)
+
+    def _on_change(self, event: Event, now: Instant) -> list[Effect]:
         match event:
             case LinkUp():
                 return self._on_link_up(event, now)
             case LinkDown(link=link, code=code):
                 return self._on_link_down(link, code, now) + self._review(now)
+            case LinkFailed(node=node) if node in self._callers and node not in self._required:
+                return []  # a caller may be behind a firewall: that says nothing against it
             case LinkFailed(node=node, code=code):
                 return self._on_dial_failed(node, code, event.message, now) + self._review(now)
             case StandingLinkRequested():
@@ -164,8 +186,15 @@ class Neighbours:
                 self._plan_ids = (plan.sky_digest, plan.policy_code)
             case Started(rows=rows):
                 self._wanted.restore(rows)
+                self._callers.restore(rows)
+            case AddressesChanged():
+                self._backoff.retain(())
+                self._callers.hurry()
+            case StatementAccepted(author=node, body=Presence(addresses=addresses)):
+                rows_changed = self._callers.locate(node, addresses)
+                return self._review(now) + rows_changed
             case _:
-                assert isinstance(event, StatementAccepted | RosterLoaded)
+                assert isinstance(event, RosterLoaded)
         return self._review(now)
 
     def _concerns(self, event: StatementAccepted) -> bool:
@@ -174,7 +203,7 @@ class Neighbours:
         if not isinstance(event.body, Presence):
             return False
         linked = node in self._ready or node in self._required or node == self._me
-        return linked or self._router.site(node) in self._open_sites
+        return linked or node in self._callers or self._router.site(node) in self._open_sites
 
     def next_deadline(self) -> Instant | None:
         """Computed anew only after an event that can move it: most frames cannot."""
@@ -191,14 +220,16 @@ class Neighbours:
         times += self._opening.values()
         retries = self._backoff.items()
         times += [at for node, at in retries if node not in busy and self._we_dial(node)]
-        times += [at for at in (self._roles.next_deadline(), self._next_change) if at is not None]
+        others = (self._roles.next_deadline(), self._callers.next_deadline(), self._next_change)
+        times += [at for at in others if at is not None]
         return min(times, default=None)
 
     def _on_link_up(self, event: LinkUp, now: Instant) -> list[Effect]:
         node, link = event.node, event.link
         self._opening.pop(node, None)
         standing = node in self._wanted
-        self._links[link] = Neighbour(link, node, event.dialled, now, standing)
+        back = event.dialled and node in self._callers and node not in self._required
+        self._links[link] = Neighbour(link, node, event.dialled, now, standing, dialled_back=back)
         reached = self._wanted.reached(node, event.address) if event.dialled else []
         return [SendFrame(link, self._hello(standing, now, 0)), *reached]
 
@@ -214,7 +245,7 @@ class Neighbours:
             sent_at=now,
             answers=answers,
             certificate=self._trust.policy.certificate,
-            features=FEATURES,
+            features=(*FEATURES, INSTANCE_FEATURE) if self._instance else FEATURES,
         )
         return protocols.LINK.encode(hello)
 
@@ -232,18 +263,15 @@ class Neighbours:
             if isinstance(message, Bye):
                 self.refusals.record(neighbour.node, message, now)
                 raise ProtocolError(REFUSED, f"{message.code}: {message.message}")
+            if isinstance(message, Instance):
+                return self._on_instance(neighbour, message)
             if not neighbour.ready:
                 raise ProtocolError("no-hello", "a message came before its sender's hello")
         except ProtocolError as error:
             self._moved = True
             note = Note(error.code, {"node": neighbour.node, "message": error.message})
             bye = bye_effects(link, neighbour.features, error) if error.code != REFUSED else []
-            return [
-                note,
-                *bye,
-                CloseLink(link, error.code),
-                *self._on_link_down(link, error.code, now),
-            ]
+            return [note, *bye, *self._close(link, error.code, now)]
         if isinstance(message, Heartbeat):
             return self._on_heartbeat(link, message, now)
         return [MessageReceived(link, neighbour.node, message)]
@@ -251,7 +279,7 @@ class Neighbours:
     def _on_heartbeat(self, link: LinkId, beat: Heartbeat, now: Instant) -> list[Effect]:
         if beat.answers:
             self._detector.on_heartbeat_reply(link, beat.answers, now)
-            return []
+            return self._refuse_duplicates(self._links[link], beat.answers, now)
         return [SendFrame(link, protocols.LINK.encode(Heartbeat(now, beat.sent_at)))]
 
     def _wake(self, now: Instant) -> list[Effect]:
@@ -259,7 +287,7 @@ class Neighbours:
         heartbeat = protocols.LINK.encode(Heartbeat(now))
         effects: list[Effect] = [SendFrame(link, heartbeat) for link in heartbeats]
         for link in silent:
-            effects += [CloseLink(link, "silent"), *self._on_link_down(link, "silent", now)]
+            effects += self._close(link, "silent", now)
         if silent or self._moved or (self._deadline is not None and self._deadline <= now):
             self._moved = True
             effects += self._review(now)
@@ -269,9 +297,7 @@ class Neighbours:
         check_hello(hello, neighbour.node)
         self._trust.check_neighbour(hello.node, hello.certificate, now)
         if hello.answers == 0:
-            standing = neighbour.standing or hello.standing
-            self._links[neighbour.link] = replace(neighbour, standing=standing)
-            return [SendFrame(neighbour.link, self._hello(standing, now, hello.sent_at))]
+            return self._answer_hello(neighbour, hello, now)
         if neighbour.ready:
             return []
         mismatch = (
@@ -290,9 +316,56 @@ class Neighbours:
         self.refusals.forget(ready.node)
         self._roles.forget(ready.node)
         if ready.node in self._ready:
-            return notes
+            return notes + self._on_second_link(ready, now)
         self._ready[ready.node] = ready.link
         return [*notes, LinkReady(ready.link, ready.node, not standing, delay)]
+
+    def _answer_hello(self, neighbour: Neighbour, hello: Hello, now: Instant) -> list[Effect]:
+        link, node, standing = neighbour.link, neighbour.node, neighbour.standing or hello.standing
+        self._links[link] = replace(neighbour, standing=standing)
+        effects: list[Effect] = [SendFrame(link, self._hello(standing, now, hello.sent_at))]
+        if self._instance is None:
+            return effects
+        if INSTANCE_FEATURE in hello.features:
+            effects.insert(0, SendFrame(link, protocols.LINK.encode(self._instance)))
+        if not hello.standing:
+            effects = self._close(link, "disconnected", now) if neighbour.dialled_back else effects
+            return effects + self._callers.forget(node)
+        effects += self._callers.add(node)
+        member = self._router.members.get(node)
+        return effects + (self._callers.locate(node, member.presence.addresses) if member else [])
+
+    def _on_instance(self, neighbour: Neighbour, instance: Instance) -> list[Effect]:
+        self._links[neighbour.link] = replace(neighbour, instance=instance)
+        reported = instance.duplicate and neighbour.ready
+        return [Note(DUPLICATE, {"node": self._me, "via": neighbour.node})] if reported else []
+
+    def _on_second_link(self, second: Neighbour, now: Instant) -> list[Effect]:
+        """Both ends have dialled; or the node has restarted, unless its first link answers."""
+        first = self._links[self._ready[second.node]]
+        if _are_two_daemons(first, second):
+            return [SendFrame(first.link, protocols.LINK.encode(Heartbeat(now)))]
+        spare = next((each for each in (second, first) if each.dialled_back), None)
+        return self._close(spare.link, "disconnected", now) if spare else []
+
+    def _refuse_duplicates(self, first: Neighbour, alive_at: Instant, now: Instant) -> list[Effect]:
+        """Close later links of other daemons with the key of one that was alive after they came."""
+        effects: list[Effect] = []
+        for other in [each for each in self._links.values() if _are_two_daemons(first, each)]:
+            if self._instance and first.link < other.link and other.opened_at <= alive_at:
+                why = ProtocolError(DUPLICATE, "another daemon with the same key is linked here")
+                warning = msgspec.structs.replace(self._instance, duplicate=True)
+                effects += [
+                    Note(DUPLICATE, {"node": first.node, "via": self._me}),
+                    SendFrame(first.link, protocols.LINK.encode(warning)),
+                    *bye_effects(other.link, other.features, why),
+                    *self._close(other.link, DUPLICATE, now),
+                ]
+        return effects
+
+    def _close(self, link: LinkId, code: str, now: Instant) -> list[Effect]:
+        self._moved = True
+        return [CloseLink(link, code), *self._on_link_down(link, code, now)]
 
     def _on_link_down(self, link: LinkId, code: str, now: Instant) -> list[Effect]:
         gone = self._links.pop(link, None)
@@ -300,9 +373,9 @@ class Neighbours:
             return []
         self._detector.end(link)
         if gone.dialled or gone.node in self._wanted:
-            self._backoff.failed(
-                gone.node, now, barred=bool(self._trust.distrust_reason(gone.node))
-            )
+            copied = any(r.node == gone.node and r.code == DUPLICATE for r in self.refusals.view())
+            barred = copied or bool(self._trust.distrust_reason(gone.node))
+            self._backoff.failed(gone.node, now, barred=barred)
         if self._ready.get(gone.node) != link:
             return []
         del self._ready[gone.node]
@@ -332,12 +405,15 @@ class Neighbours:
         if event.wanted:
             if len(wanted) >= STANDING_MAX and node not in wanted:
                 return [Note("standing-full", {"node": node, "max": STANDING_MAX})]
+            if self._instance and event.address not in wanted.view().get(node, ()):
+                self._opening.pop(node, None)  # a new address does not wait for the dial of another
             kept = wanted.want(node, event.address, keep=event.keep, linked=node in self._ready)
             return [*kept, *self._review(now)]
         effects = wanted.forget(node, event.address)
         if node in wanted:
             return effects
         effects += self._close_links(node, "disconnected", now, planned=False)
+        effects += [] if event.address else self._callers.forget(node)
         self._backoff.forget(node)
         return [*effects, *self._review(now)]  # inside a contact it is dialled anew
 
@@ -351,8 +427,7 @@ class Neighbours:
                 if planned:  # it has no valid certificate
                     why = ProtocolError(code, f"{node} is no neighbour here any more")
                     effects += bye_effects(neighbour.link, neighbour.features, why)
-                effects.append(CloseLink(neighbour.link, code))
-                effects += self._on_link_down(neighbour.link, code, now)
+                effects += self._close(neighbour.link, code, now)
         return effects
 
     # --- the plan ---------------------------------------------------------------------------------
@@ -375,7 +450,7 @@ class Neighbours:
             if not self._backoff.is_waiting(node, now):
                 self._opening[node] = now + dial_timeout_ns(self._router.pace)
                 effects.append(OpenLink(node, addresses))
-        return effects
+        return effects + self._callers.dial(linked | required.keys(), now)
 
     def _close_late(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []
@@ -388,8 +463,7 @@ class Neighbours:
             elif neighbour.ready and not neighbour.standing:
                 code = "" if self._is_covered(neighbour, now) else "contact-ended"
             if code:
-                effects.append(CloseLink(neighbour.link, code))
-                effects += self._on_link_down(neighbour.link, code, now)
+                effects += self._close(neighbour.link, code, now)
         return effects
 
     def _is_covered(self, link: Neighbour, now: Instant) -> bool:
@@ -423,3 +497,10 @@ class Neighbours:
 
     def _planned(self, node: NodeId, now: Instant) -> bool:
         return self._router.contact_end(node, now) is not None
+
+
+def _are_two_daemons(one: Neighbour, other: Neighbour) -> bool:
+    """Whether two links lead to different runs of one node."""
+    if one.node != other.node or one.instance is None or other.instance is None:
+        return False
+    return one.instance.id != other.instance.id

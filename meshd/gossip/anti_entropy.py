@@ -33,7 +33,8 @@ class AntiEntropy:
     then differs little from the next.
     """
 
-    def __init__(self, me: NodeId, table: StatementTable, wants: WantList) -> None:
+    def __init__(self, me: NodeId, table: StatementTable, wants: WantList, revision: int) -> None:
+        self._revision = revision
         self._me = me
         self._table = table
         self._wants = wants
@@ -47,7 +48,7 @@ class AntiEntropy:
         if self._source is not None:
             self._later[node] = peer
             return []
-        peer.opened = True
+        peer.opened_with = self._table.index(whole=not self._table.roster.digest).span(0, 0).count
         return self.digest(peer)
 
     def disconnect(self, node: NodeId) -> None:
@@ -83,17 +84,17 @@ class AntiEntropy:
         """Where the sums of a neighbour differ from ours, list our statements, or sum smaller
         parts.
         """
-        opened, peer.opened, peer.roster = peer.opened, False, digest.roster
+        opened_with, peer.opened_with, peer.roster = peer.opened_with, None, digest.roster
         if digest.roster not in ("", self._table.roster.digest):
             return self.digest(peer)  # rosters differ: the next digests cover all statements
-        if peer.busy and not opened:
+        if peer.busy and opened_with is None:
             return []  # a difference is expected while statements wait for it
         index = self._table.index(whole=not digest.roster)
         pairs = [(index.span(theirs.low, theirs.bits), theirs) for theirs in digest.spans]
         effects: list[Effect] = []
         parts: list[tuple[int, int]] = []
         for ours, theirs in pairs:
-            if ours == theirs or (opened and self._holds_more(ours, theirs, node)):
+            if ours == theirs or self._leaves_it_to(node, opened_with, ours, theirs):
                 continue
             if ours.count <= theirs.count and not self._may_receive_from(node, peer, now):
                 return []
@@ -113,11 +114,16 @@ class AntiEntropy:
         tags = self._table.index(whole=not listing.roster).between(listing.low, listing.high)
         return [tag for tag in tags if theirs.get(tag, 0) < self._table.sequence(tag)]
 
-    def _holds_more(self, ours: Span, theirs: Span, node: NodeId) -> bool:
-        """Whether the other end answers: both have sent a digest of everything, and the end that
-        holds less answers.
+    def _leaves_it_to(
+        self, node: NodeId, opened_with: int | None, ours: Span, theirs: Span
+    ) -> bool:
+        """Whether the other end answers: both have sent a digest of everything, and the end whose
+        digest had less answers. By now each has the other's own statements too, and by that count
+        both could leave it to the other.
         """
-        return theirs.bits == 0 and (theirs.count, node) < (ours.count, self._me)
+        if opened_with is None or theirs.bits:
+            return False
+        return (theirs.count, node) < (opened_with if self._revision else ours.count, self._me)
 
     def _may_receive_from(self, node: NodeId, peer: GossipPeer, now: Instant) -> bool:
         """Whether to take what we lack from this neighbour now; otherwise it is compared later."""

@@ -66,6 +66,7 @@ from protocols.types import SECOND, Duration, Instant, NodeId
 
 ANTI_ENTROPY_NS = 10 * SECOND
 FUTURE_MAX_NS = 60 * SECOND
+DUPLICATE_REPORT_NS = 60 * SECOND
 TABLE_MAX = 65_536
 BEACON_HOPS = 8
 """Beacons are for nodes that may send work: this many hops reach some 144 nodes of a grid."""
@@ -98,7 +99,9 @@ class Gossip:
         verifier: Verifier,
         trust: Trust,
         local_health: LocalHealth,
+        revision: int = 1,
     ) -> None:
+        self._revision = revision
         self._me = me
         self._own_tags = tuple(tag_of(me, kind) for kind in sorted(KINDS.values()))
         self._rng = rng
@@ -113,9 +116,12 @@ class Gossip:
         self._table = StatementTable()
         self._peers: dict[NodeId, GossipPeer] = {}
         self._wants = WantList()
-        self._anti_entropy = AntiEntropy(me, self._table, self._wants)
+        self._anti_entropy = AntiEntropy(me, self._table, self._wants, revision)
         self._pacing = LinkStatePacing()
-        self._sequence = self._reserved = 0
+        self._sequence = self._reserved = self._first_sequence = 0
+        self._duplicate_after: Instant = 0
+        self._overtaken: set[int] = set()
+        """Tags of own statements of which a newer one has come in this run."""
         self._compare_at: Instant | None = None
 
     def view(self) -> tuple[Statement, ...]:
@@ -146,6 +152,7 @@ class Gossip:
         match event:
             case Started(rows=rows):
                 self._sequence = max((int(v) for k, v in rows if k == SEQUENCE_ROW), default=0)
+                self._first_sequence, self._duplicate_after = self._sequence, now
                 self._compare_at = now + self._rng.randrange(ANTI_ENTROPY_NS)
                 records, outdated = self._saved.restore(rows, now)
                 self._rows += outdated
@@ -203,8 +210,10 @@ class Gossip:
             effects += self._peers[node].due(self._table, now)
         if self._compare_at is not None and self._compare_at <= now:
             self._compare_at = now + ANTI_ENTROPY_NS
+            if not self._revision:
+                self._forget_expired(now)
+            effects += self._renew(now)  # first: after a day of sleep our own have expired
             self._forget_expired(now)
-            effects += self._renew(now)
             idle = [node for node, peer in sorted(self._peers.items()) if not peer.busy]
             if idle:
                 effects += self._anti_entropy.digest(self._peers[self._rng.choice(idle)])
@@ -321,11 +330,7 @@ class Gossip:
                 self._peers[node].on_stale(entry, known, now)
             return []
         if statement.author == self._me and not isinstance(statement.body, Orbit):
-            # Our own statement from before a restart: continue after its sequence, and publish the
-            # present one. Without one yet, the machine that publishes it gets the old one.
-            self._sequence = max(self._sequence, statement.sequence)
-            restored = StatementAccepted(self._me, statement.body, statement.issued_at)
-            return self._reserve() + (self._publish_again(known, now) if known else [restored])
+            return self._on_own(statement, known, node, now)
         if statement.issued_at > now + FUTURE_MAX_NS:
             return [Note("record-from-future", {"author": statement.author, "via": node})]
         if statement.issued_at + statement.ttl_ns <= now:
@@ -339,6 +344,24 @@ class Gossip:
             entry = replace(entry, hops=min(hops, BEACON_HOPS - 1))
         self._store(entry, now, holders)
         return self._on_stored(entry, now)
+
+    def _on_own(
+        self, statement: Statement, known: StatementEntry | None, via: NodeId, now: Instant
+    ) -> list[Effect]:
+        """Our own statement from before a restart: continue after its sequence, and publish the
+        present one. Without one yet, the machine that publishes it gets the old one.
+
+        If ours is overtaken again, by one signed during this run, a second daemon has our key.
+        """
+        recent = self._duplicate_after < statement.issued_at <= now + FUTURE_MAX_NS
+        if self._revision and known and recent and statement.sequence > self._first_sequence:
+            if known.tag in self._overtaken:
+                self._duplicate_after = now + DUPLICATE_REPORT_NS
+                self._rows.append(Note("duplicate-key", {"node": self._me, "via": via}))
+            self._overtaken.add(known.tag)
+        self._sequence = max(self._sequence, statement.sequence)
+        restored = StatementAccepted(self._me, statement.body, statement.issued_at)
+        return self._reserve() + (self._publish_again(known, now) if known else [restored])
 
     def _on_stored(self, entry: StatementEntry, now: Instant) -> list[Effect]:
         """Report a stored statement, accept those that waited for its author, and save it."""

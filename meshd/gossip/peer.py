@@ -54,8 +54,8 @@ class GossipPeer:
     later_at: Instant | None = None
     roster: str | None = None
     """The digest of the roster that its digests leave out; None until it has sent one."""
-    opened: bool = False
-    """Our first digest was sent, and its own has not come yet."""
+    opened_with: int | None = None
+    """The number of statements in our first digest, until its own has come."""
 
     def mark_known(self, tag: int) -> None:
         """It holds the statement already: nothing to send."""

@@ -13,6 +13,7 @@ from meshd.core import (
     PayloadLost,
     PayloadOffered,
     Persist,
+    RoutesChanged,
     Started,
     TimerFired,
 )
@@ -55,6 +56,8 @@ class Letters:
                 return self._on_payload(event, now) if event.port == LETTER_PORT else []
             case PayloadLost():
                 return self.outbox.on_packet_lost(event, now) if event.port == LETTER_PORT else []
+            case RoutesChanged():
+                return self.outbox.on_routes_changed(now)
             case _:
                 assert isinstance(event, TimerFired)
                 return self.outbox.wake(now) + self.mailbox.wake(now)

@@ -44,6 +44,9 @@ BACKOFF_NS = SECOND
 BACKOFF_DOUBLINGS_MAX = 5
 """That is 32 s at most, when there is no path or no room."""
 
+ROUTE_BACK_NS = SECOND // 4
+"""After a new route, so that gossip brings the receiver its route for the receipt."""
+
 LETTER_ROW = "letter/"
 COUNT_ROW = "letter-count"
 COUNT_BLOCK = 1_000
@@ -70,6 +73,8 @@ class LetterInTransit:
     tries: int = 0
     receipt_due: Instant = 0
     """When the receipt is late, by the path at the time of sending."""
+    lost: bool = False
+    """Its packet was lost: the back-off ends early if a new route leads there."""
 
 
 class LetterOutbox:
@@ -148,7 +153,14 @@ class LetterOutbox:
         sending = self._sending.get(letter) if letter is not None else None
         if sending is None or sending.packet != event.packet:
             return []
-        return self._retry_later(sending, now)
+        return self._retry_later(replace(sending, lost=True), now)
+
+    def on_routes_changed(self, now: Instant) -> list[Effect]:
+        for letter, sending in self._sending.items():
+            if sending.lost and not self._waits_for_contact(sending.posted.destination, now):
+                wake_at = min(sending.wake_at, now + ROUTE_BACK_NS)
+                self._sending[letter] = replace(sending, wake_at=wake_at, lost=False)
+        return []
 
     def wake(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []

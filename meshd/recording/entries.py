@@ -31,6 +31,8 @@ class RecordingHeader(msgspec.Struct, frozen=True, array_like=True, tag="header"
     epoch: Instant
     speed: float
     """Of the mission clock. A replay does not need it, as every event has its instant."""
+    revision: int = 0
+    """`meshd.node.REVISION` of the node that was recorded."""
 
 
 class RecordedPlan(msgspec.Struct, frozen=True, array_like=True, tag="plan"):

@@ -28,6 +28,7 @@ TAGS: dict[type, str] = {
     core.ServiceRequested: "ServiceAsked",
     core.ServiceEnded: "ServiceEnded",
     core.Draining: "Draining",
+    core.AddressesChanged: "AddressesChanged",
     core.Leaving: "Leaving",
     core.ShardFinished: "ShardFinished",
     core.ShardLogged: "ShardSaid",

@@ -3,7 +3,7 @@
 `SimClock` never sleeps. It stands while anything works; when no task can run, and no socket, thread
 or worker process has news or is about to, time becomes that of the next deadline or call. So an
 hour takes as long as its events do, and an event takes no time at all. `SimMissionClock` is mission
-time over it. `HeldClock` is the mission time of the real driver, the same in every process.
+time over it.
 """
 
 from __future__ import annotations
@@ -193,33 +193,6 @@ class SimMissionClock(MissionClock):
     def call_at(self, instant: Instant, call: Call, *arguments: Any) -> None:
         """`SimClock.call_at`, by mission time."""
         self.clock.call_at(instant - self.epoch + self._epoch_ns, call, *arguments)
-
-
-class HeldClock(MissionClock):
-    """Mission time that stands at its epoch until it is started; then real time, times `speed`.
-
-    So it takes no mission time to start daemons, as under the other drivers.
-    """
-
-    def __init__(self, epoch: Instant, speed: float) -> None:
-        super().__init__(epoch, speed)
-        self._held = True
-
-    async def start_at(self, real: Instant) -> None:
-        """Return at that real instant, with the epoch just past. All processes have one UTC."""
-        self.anchor_real = real
-        await trio.sleep(max(0, real - self.real()) / SECOND)
-        while self.real() < real:
-            await trio.lowlevel.checkpoint()
-        self._held = False
-
-    def now(self) -> Instant:
-        return self.epoch if self._held else super().now()
-
-    def real_seconds_until(self, instant: Instant) -> float:
-        if self._held and instant > self.epoch:
-            return float("inf")
-        return super().real_seconds_until(instant)
 
 
 def make_scheduling_deterministic() -> None:

@@ -27,11 +27,10 @@ from meshd.core import (
 )
 from meshd.daemon.driver import Notification
 from meshd.daemon.up import first_error
-from meshd.demo.fleet import open_fleet
+from meshd.demo.fleet import HeldClock, open_fleet
 from meshd.routing.warm_up import load_compiled
 from protocols.errors import MeshError
 from protocols.types import Instant
-from sim.drivers.clocks import HeldClock
 from sim.drivers.commands import Command
 from sim.drivers.daemon_group import LocalDaemonGroup
 from sim.drivers.environment import EnvironmentOptions, RealEnvironment

@@ -24,9 +24,10 @@ from meshd.core.ports import ClockPort, ExecutorPort
 from meshd.daemon.context import LightDelay
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.planner import ContactPlanner, PlanSource
+from meshd.demo.fleet import HeldClock
 from meshd.workers.pool import WorkerPool
 from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
-from sim.drivers.clocks import HeldClock, SimClock, SimMissionClock
+from sim.drivers.clocks import SimClock, SimMissionClock
 from sim.drivers.commands import SetClockSkew, SetImpairment, SetPartitions
 from sim.drivers.shard_executors import TimedExecutor
 from sim.drivers.simulated_transport import SimulatedNetwork, SimulatedTransport

@@ -23,9 +23,9 @@ from msgspec.structs import replace
 
 from meshd.adapters.processes import usable_cores
 from meshd.daemon.up import first_error
+from meshd.demo.fleet import HeldClock
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, PacketId
-from sim.drivers.clocks import HeldClock
 from sim.drivers.commands import A, Command, StartClock, reply_type
 from sim.drivers.daemon_group import NotificationCallback
 from sim.drivers.daemon_mesh import DaemonMesh

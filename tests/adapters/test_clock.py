@@ -49,12 +49,37 @@ def test_without_an_epoch_it_is_utc() -> None:
     assert port.now() == UTC_2026 + 3 * SECOND
 
 
-def test_a_step_of_utc_does_not_change_mission_time() -> None:
+def test_a_large_step_back_does_not_change_mission_time() -> None:
     oscillator = Oscillator()
     mission = clock(oscillator)
     oscillator.run(SECOND)
     oscillator.utc -= HOUR
     assert mission.now() == UTC_2026 + SECOND
+
+
+def test_a_step_back_of_up_to_a_minute_is_waited_out_at_half_speed() -> None:
+    oscillator = Oscillator()
+    mission = clock(oscillator)
+    oscillator.utc -= 60 * SECOND
+    assert not mission.is_lost()
+    oscillator.run(20 * SECOND)
+    assert mission.now() == UTC_2026 + 10 * SECOND
+    oscillator.run(101 * SECOND)
+    assert mission.now() == oscillator.utc
+    oscillator.utc -= 61 * SECOND
+    assert mission.is_lost()
+
+
+@given(st.lists(st.tuples(st.integers(0, HOUR), st.integers(-HOUR, HOUR))))
+def test_it_is_never_behind_utc_and_never_goes_back(steps: list[tuple[int, int]]) -> None:
+    oscillator = Oscillator()
+    mission, own, passed = clock(oscillator), clock(oscillator, UTC_2026), 0
+    for run_ns, step_ns in steps:
+        before, passed = mission.now(), passed + run_ns
+        oscillator.run(run_ns)
+        oscillator.utc += step_ns
+        assert mission.now() >= max(before, oscillator.utc)
+        assert own.now() == UTC_2026 + passed and not own.is_lost()
 
 
 def test_processes_share_one_mission() -> None:

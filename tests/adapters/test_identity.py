@@ -137,7 +137,8 @@ def test_valid_addresses_are_normalized() -> None:
     ("text", "code", "message"),
     [
         ("", "bad-address", "an address is"),
-        ("localhost:4001", "bad-address", "an address is"),
+        ("localhost", "bad-address", "an address is"),
+        ("10.7.0.1:4001", "address-without-id", "/ip4/10.7.0.1/tcp/4001/p2p/"),
         ("/ip4/127.0.0.1", "bad-address", "an address is"),
         ("/ip4/300.0.0.1/tcp/1", "bad-address", "'300.0.0.1' is not an ip4 address"),
         ("/ip6/127.0.0.1/tcp/1", "bad-address", "'127.0.0.1' is not an ip6 address"),

@@ -144,7 +144,7 @@ def _run_request(connection: socket.socket) -> None:
             stream.flush()
     if os.getpid() == command_pid:  # not a daemon that it left in the background
         connection.sendall(f"{code}\n".encode())
-    os._exit(0)
+    os._exit(code)
 
 
 def _enter(network: str) -> None:

@@ -202,6 +202,7 @@ def test_systemd_is_notified_when_a_daemon_is_ready_and_when_it_stops(tmp_path: 
         Mesh(tmp_path / "home").status()
 
 
+@pytest.mark.linux("systemd")
 def test_the_unit_starts_this_program_for_this_home(tmp_path: Path) -> None:
     user_unit = meshd("unit", home=tmp_path).out
     assert f"-m meshd.cli up --home {tmp_path}\n" in user_unit

@@ -66,7 +66,8 @@ def test_the_home_follows_the_flag_then_the_environment(tmp_path: Path) -> None:
 
 def test_an_address_that_cannot_be_dialled_is_refused(tmp_path: Path) -> None:
     for address in ("/ip4/0.0.0.0/tcp/4001", "/ip6/::/tcp/4001"):
-        with pytest.raises(InputError, match="cannot dial"):
-            load_config(tmp_path, {"listen": [address]}, {})
+        with pytest.raises(InputError, match="no node can dial"):
+            load_config(tmp_path, {"announce": [address]}, {})
+        assert not load_config(tmp_path, {"listen": [address]}, {}).accepts_remote_jobs
     with pytest.raises(InputError, match="length"):
         load_config(tmp_path, {"listen": ["/ip4/127.0.0.1/tcp/0"] * 9}, {})

@@ -8,12 +8,12 @@ import pytest
 import trio
 from msgspec.structs import replace
 
-from meshd.adapters.clock import HeldClock, parse_instant
+from meshd.adapters.clock import parse_instant
 from meshd.api.job_schema import AskServiceRequest, StartServiceRequest
 from meshd.config import Config
 from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.planner import plan_source_of
-from meshd.demo.fleet import open_fleet
+from meshd.demo.fleet import HeldClock, open_fleet
 from meshd.workers.pool import WorkerPool
 from tests import patience
 
@@ -49,7 +49,7 @@ async def test_a_counting_service_is_handed_over_and_never_counts_back(tmp_path:
             await fleet.start(name, replace(RING, satellite=name), source)
         await shared.pool.start_all()
         fleet.load_presences()
-        clock.release()
+        await clock.start_at(clock.real())
         services, counted = home.api.services, [0]
         await services.start(StartServiceRequest("count", COUNT, 20.0))
         answer = await services.ask("count", AskServiceRequest("more", WITHIN_S))

@@ -18,6 +18,9 @@ A setting comes from the first of these that has it:
 3. `config.toml` in the daemon's home: `blobs_max_mb = 4096`
 4. the default below
 
+`meshd up` writes its flags to `config.toml`, except `--record`, `--epoch`, `--speed` and
+`--upsets`. `meshd config show` prints each value with its source.
+
 The home is `--home`, else `$MESHD_HOME`, else `$XDG_DATA_HOME/meshd`, else
 `~/.local/share/meshd`."""
 

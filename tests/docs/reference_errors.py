@@ -137,6 +137,7 @@ CODES: dict[str, dict[str, tuple[str, str]]] = {
             "nothing listens at the address",
             "check that the daemon runs, and its port",
         ),
+        "unknown-host": ("the name in an address does not resolve", "check it as for `ssh`"),
         "dial-unreachable": (
             "the address refuses connections",
             "check that the daemon runs and listens there",

@@ -468,3 +468,23 @@ def test_large_tables_that_differ_in_one_statement_exchange_little() -> None:
     settle(left, right, T0, traffic=traffic)
     assert known(left) == known(right) and known(right)["n7"] == 2
     assert sum(traffic) < 2_000  # its listing alone would be 13,000
+
+
+@pytest.mark.parametrize(("member", "newcomer"), [(A, B), (B, A)])
+def test_a_newcomer_to_a_mesh_of_two_learns_of_both_at_once(
+    member: NodeId, newcomer: NodeId
+) -> None:
+    """Once it has the member's own statement it holds as many as the member's digest counts."""
+    old, new = gossip(member), gossip(newcomer)
+    for machine in (old, new):
+        machine.handle(Publish(presence(), HOUR), T0)
+    give(old, record(C, 1), sender=C)
+    settle(old, new, T0)
+    assert known(new).keys() == {A, B, C}
+
+
+def test_being_overtaken_once_is_a_lost_store_and_twice_a_copied_key() -> None:
+    machine, now, note = gossip(A), T0 + SECOND, Note("duplicate-key", {"node": A, "via": B})
+    machine.handle(Publish(presence(), HOUR), T0)
+    noted = [note in give(machine, record(A, n, "x", at=now), now=now) for n in (10, 20, 30)]
+    assert noted == [False, True, False]

@@ -11,6 +11,8 @@ import shutil
 import subprocess
 from collections.abc import Sequence
 
+import pytest
+
 from tests import patience
 
 PORT = 4001
@@ -107,3 +109,11 @@ def unavailable_reason() -> str | None:
         return f"no network namespace can be made here: {attempt.stderr.strip()}"
     run("ip", "netns", "del", name)
     return None
+
+
+_UNAVAILABLE = unavailable_reason()
+NEEDS_NAMESPACES = [
+    pytest.mark.long,
+    pytest.mark.linux("namespaces"),
+    pytest.mark.skipif(_UNAVAILABLE is not None, reason=str(_UNAVAILABLE)),
+]

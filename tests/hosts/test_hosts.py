@@ -14,7 +14,7 @@ from itertools import islice
 from pathlib import Path
 
 import pytest
-from network import Network, unavailable_reason
+from network import NEEDS_NAMESPACES, Network
 
 from meshd.client import Mesh
 from meshd.client.connection import Client
@@ -25,13 +25,7 @@ from tests.patience import until
 
 HOSTS = 5
 WITHIN_S = 90.0
-_UNAVAILABLE = unavailable_reason()
-
-pytestmark = [
-    pytest.mark.long,
-    pytest.mark.linux("network namespaces"),
-    pytest.mark.skipif(_UNAVAILABLE is not None, reason=str(_UNAVAILABLE)),
-]
+pytestmark = NEEDS_NAMESPACES
 
 
 class Hosts:

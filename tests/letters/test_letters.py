@@ -20,6 +20,7 @@ from meshd.core import (
     PayloadLost,
     PayloadOffered,
     Persist,
+    RoutesChanged,
     Started,
     TimerFired,
 )
@@ -354,3 +355,19 @@ def test_letters_arrive_once_and_in_order_despite_loss_copies_delay_and_restarts
             break
     assert sorted(name[-1] for name in read) == list("01234567")
     assert [name for name in read if name[0] == "s"] == sorted(n for n in read if n[0] == "s")
+
+
+def test_a_new_route_ends_the_back_off_of_a_letter(monkeypatch: pytest.MonkeyPatch) -> None:
+    a = LetterNode(A)
+    (offer,) = a.do(
+        a.machine.handle(LetterPosted(PacketId("one"), B, "inbox", b"", 600 * SECOND), T0)
+    )
+    lost = PayloadLost(
+        packet=offer.packet, port=LETTER_PORT, destination=B, code="no-route", node=A
+    )
+    a.machine.handle(lost, T0)
+    a.machine.handle(RoutesChanged(), T0)
+    assert a.machine.next_deadline() == T0 + 2 * SECOND
+    monkeypatch.setattr(Router, "delays_from", lambda *_: {B: 1})
+    a.machine.handle(RoutesChanged(), T0)
+    assert a.machine.next_deadline() == T0 + outbox_module.ROUTE_BACK_NS

@@ -22,7 +22,8 @@ from libp2p.transport.exceptions import (
 )
 from multiaddr import Multiaddr
 
-from meshd.adapters.address import split_address
+from meshd.adapters.address import host_and_port, multiaddr_of, split_address
+from meshd.adapters.interfaces import family_of
 from meshd.adapters.libp2p.stream import StreamLost
 from protocols.errors import MeshError
 from protocols.types import NodeId
@@ -67,6 +68,25 @@ class Libp2pStream:
             await self._stream.close()
         except (IOException, ValueError):
             return
+
+
+async def resolve(address: str, within_s: float) -> list[str]:
+    """The addresses that one stands for, IPv4 first. MeshError "bad-address", "unknown-host".
+
+    By the machine's own resolver: py-libp2p's knows neither /etc/hosts nor search domains.
+    """
+    node, where = split_address(address)
+    if where.startswith("/ip"):
+        return [address]
+    name, port = host_and_port(where)
+    try:
+        with trio.fail_after(within_s):
+            entries = await trio.socket.getaddrinfo(name, port, family_of(where))
+    except (OSError, UnicodeError, trio.TooSlowError) as error:
+        why = getattr(error, "strerror", None) or str(error) or "no answer"
+        raise MeshError("unknown-host", f"{address}: cannot resolve {name}: {why}") from None
+    hosts = dict.fromkeys(str(entry[4][0]) for entry in sorted(entries, key=lambda e: e[0]))
+    return [multiaddr_of(ip, port) + (f"/p2p/{node}" if node else "") for ip in hosts]
 
 
 async def dial(

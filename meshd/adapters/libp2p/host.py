@@ -28,6 +28,7 @@ from libp2p.transport.exceptions import OpenConnectionError
 from libp2p.transport.tcp.tcp import TCP
 from multiaddr import Multiaddr
 
+from meshd.adapters.address import multiaddr_of
 from meshd.adapters.identity import Identity
 from meshd.adapters.libp2p.secure_socket import BufferedSocket, NoiseConnection
 
@@ -157,12 +158,8 @@ class _Listener(IListener):
             await socket.aclose()
 
     def get_addrs(self) -> tuple[Multiaddr, ...]:
-        return tuple(_multiaddr_of(listener.socket.getsockname()) for listener in self._sockets)
-
-
-def _multiaddr_of(name: tuple[Any, ...]) -> Multiaddr:
-    host, port = name[0], name[1]
-    return Multiaddr(f"/{'ip6' if ':' in host else 'ip4'}/{host}/tcp/{port}")
+        names = (listener.socket.getsockname() for listener in self._sockets)
+        return tuple(Multiaddr(multiaddr_of(*name[:2])) for name in names)
 
 
 def build_host(

@@ -17,10 +17,11 @@ from libp2p.abc import IHost, INetStream, ITransport
 from libp2p.custom_types import TProtocol
 from multiaddr import Multiaddr
 
+from meshd.adapters.address import multiaddr_of
 from meshd.adapters.identity import Identity
 from meshd.adapters.libp2p.client_requests import ClientRequests
 from meshd.adapters.libp2p.connection_limits import ConnectionLimiter, ConnectionUses, connections
-from meshd.adapters.libp2p.dial import Connection, Libp2pStream, dial, hang_up
+from meshd.adapters.libp2p.dial import Connection, Libp2pStream, dial, hang_up, resolve
 from meshd.adapters.libp2p.host import (
     CLOSING_S,
     BoundedTcp,
@@ -222,7 +223,7 @@ class Libp2pLinks:
         for protocol in self._requests.protocols if self._requests is not None else ():
             host.set_stream_handler(TProtocol(protocol), partial(self._answer, protocol))
         host.get_network().register_notifee(ConnectionLimiter(limits.connections_per_node_max))
-        async with host.run([Multiaddr(address) for address in self._listen]):
+        async with host.run([Multiaddr(address) for address in dict.fromkeys(self._listen)]):
             try:
                 with stop:
                     await disable_auto_connect(host)
@@ -242,9 +243,27 @@ class Libp2pLinks:
                 await self._hang_up_all(host)
                 await host.close()
 
+    async def listen_on(self, addresses: tuple[str, ...]) -> None:
+        """From now on there alone; links stay. Raises MeshError "cannot-listen"."""
+        assert self._host is not None
+        network: Any = self._host.get_network()
+        missing, self._listen = dict.fromkeys(addresses), addresses
+        for key, listener in list(network.listeners.items()):
+            bound = next(map(str, listener.get_addrs()), "")
+            if bound in missing:
+                del missing[bound]
+            else:
+                await network.listeners.pop(key).close()
+        for address in missing:
+            await network.listen(Multiaddr(address))
+            if not bound_addresses(self._host, [address]):
+                raise self._refusal()
+
     def _refusal(self) -> MeshError:
         reasons: list[str] = getattr(self._transport, "failures", [])
-        return MeshError("cannot-listen", "; ".join(reasons) or f"cannot listen on {self._listen}")
+        message = "; ".join(reasons) or f"cannot listen on {self._listen}"
+        reasons.clear()
+        return MeshError("cannot-listen", message)
 
     async def _hang_up_all(self, host: IHost) -> None:
         within_s = self.limits.link.close_seconds_max
@@ -284,36 +303,47 @@ class Libp2pLinks:
         await self._run_link(entry)
 
     async def _dial(self, node: NodeId, addresses: tuple[str, ...]) -> _Link:
-        limits, failure = self.limits, MeshError("bad-address", f"no address of {node} is known")
+        """Raises the MeshError of the first address: that is the one that was asked for."""
+        limits, failures = self.limits, list[MeshError]()
         full = MeshError("too-many-links", f"as many links are up as may be, or to {node}")
-        assert self._host is not None
         started_at = trio.current_time()
         await self._emulate_handshake(node)
         for address in addresses:
             if not self._has_room(node):
                 raise full
             try:
-                async with self._dial_limiter:
-                    connection, raw = await dial(
-                        self._host,
-                        node,
-                        address,
-                        PROTOCOL,
-                        dial_s=limits.dial_s,
-                        negotiate_s=limits.negotiate_s,
-                    )
+                connection, raw = await self._connect(node, address)
             except MeshError as error:
-                failure = error
+                failures.append(error)
                 if error.code == "dial-refused" and self._emulate is not None:
                     # The kernel refuses at once; a distant node would simply not answer.
                     await trio.sleep_until(started_at + limits.dial_s)
-                    failure = MeshError("dial-timeout", "no answer")
+                    failures[-1] = MeshError("dial-timeout", "no answer")
                 continue
             if not self._has_room(node):
                 await self._drop(connection)
                 raise full
             return self._add_link(node, connection, raw, dialled=True, address=address)
-        raise failure
+        raise next(iter(failures), MeshError("bad-address", f"no address of {node} is known"))
+
+    async def _connect(self, node: NodeId, address: str) -> tuple[Connection, INetStream]:
+        """Dial each IP address that an address stands for, until one answers."""
+        assert self._host is not None
+        limits, failures = self.limits, list[MeshError]()
+        for resolved in await resolve(address, limits.dial_s / 2):
+            try:
+                async with self._dial_limiter:
+                    return await dial(
+                        self._host,
+                        node,
+                        resolved,
+                        PROTOCOL,
+                        dial_s=limits.dial_s,
+                        negotiate_s=limits.negotiate_s,
+                    )
+            except MeshError as error:
+                failures.append(MeshError(error.code, error.message.replace(resolved, address)))
+        raise failures[0]
 
     async def _emulate_handshake(self, node: NodeId) -> None:
         """Wait as long as a handshake takes at the emulated distance. MeshError "dial-timeout"."""
@@ -408,4 +438,4 @@ def _remote(raw: INetStream) -> str:
     name = raw.get_remote_address()
     if name is None:
         return ""
-    return f"/{'ip6' if ':' in name[0] else 'ip4'}/{name[0]}/tcp/{name[1]}"
+    return multiaddr_of(*name[:2])

@@ -24,8 +24,9 @@ from meshd.core import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
+from meshd.forwarding.neighbours import DUPLICATE
 from meshd.sky.timescale import format_time
-from protocols.types import LinkId, NodeId
+from protocols.types import Instant, LinkId, NodeId
 
 ROWS_MAX = 1_000
 
@@ -45,12 +46,19 @@ class EventLog:
         self._ends: dict[LinkId, NodeId] = {}
         self.counts: Counter[str] = Counter()
         """By event, since the start."""
+        self.duplicates: dict[NodeId, Instant] = {}
+        """When two daemons were last seen with the key of a node."""
 
     async def run(self) -> None:
         """Keep the log for as long as the daemon lives."""
         with self._driver.subscribe(lambda _: True) as subscription:
             while True:
-                row = self._row(await subscription.next())
+                notification = await subscription.next()
+                if isinstance(notification, Note) and notification.code == DUPLICATE:
+                    self.duplicates[NodeId(str(notification.fields["node"]))] = self._clock.now()
+                    if len(self.duplicates) > ROWS_MAX:
+                        del self.duplicates[next(iter(self.duplicates))]
+                row = self._row(notification)
                 self.counts[row["event"]] += 1
                 self._rows.append(row)
 

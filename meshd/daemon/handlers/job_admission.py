@@ -8,6 +8,7 @@ from __future__ import annotations
 import msgspec
 from msgspec.structs import replace
 
+from meshd.adapters.address import in_base58
 from meshd.api.schema import JsonObject
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.node_names import NodeNames
@@ -64,6 +65,13 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> None:
         for member, (beacon, _) in loads.view(now).items()
         if node.membership.verdict(member) != "left" and loads.reputation.trusts(member, ends_at)
     }
+    if context.me in beacons and not context.config.accepts_remote_jobs:  # it shows others no kinds
+        beacons[context.me] = replace(beacons[context.me], kinds=context.config.kinds)
+    closed = [
+        context.names.name_of(n)
+        for n, beacon in beacons.items()
+        if beacon.slots and not beacon.kinds
+    ]
     copies = rule_of(spec.verify).copies
     for kind in dict.fromkeys(spec.work(shard).kind for shard in spec.shards):
         able = sum(kind in beacon.kinds and beacon.slots > 0 for beacon in beacons.values())
@@ -73,6 +81,10 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> None:
         message = f"{able} of the {len(beacons)} nodes known here run work of kind {kind!r}"
         if able:
             hint = f", and verify = {spec.verify!r} asks for {copies}"
+        if closed:
+            hint += f"; {', '.join(closed[:_MISSING_MAX])} would need --accept-jobs yes"
+        elif not any(beacon.slots for beacon in beacons.values()):
+            hint += "; each is drained, or needs --slots above 0"
         raise MeshError("no-candidates", message + hint)
     nodes = list(beacons)
     refused = PlacementConstraints(node.router).permanent_reasons(spec.placement, nodes)
@@ -100,7 +112,11 @@ def _resolve_placement(spec: JobSpec, policy: TrustPolicy, now: Instant) -> JobS
     """
     placement = spec.placement
     if name := placement.operator:
-        ids = {operator.id for operator in policy.operators if name in (operator.id, operator.name)}
+        ids = {
+            operator.id
+            for operator in policy.operators
+            if name == operator.name or in_base58(name) == operator.id
+        }
         if len(ids) != 1:
             known = ", ".join(each.name or each.id for each in policy.operators) or "none"
             message = f"no operator {name!r} is trusted here; there is: {known}"

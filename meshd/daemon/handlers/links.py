@@ -21,6 +21,7 @@ from meshd.api.schema import (
 from meshd.core import Note, PayloadArrived, PayloadLost, PayloadOffered, StandingLinkRequested
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
+from meshd.daemon.problems import clock_mismatch
 from meshd.forwarding.echo import PING_PORT
 from meshd.forwarding.handshake import REFUSED
 from meshd.routing.router import Prediction
@@ -81,7 +82,10 @@ class LinksApi:
         driver, neighbours, notes = self._driver, self._node.neighbours, list[Note]()
 
         def concerned(notification: Notification) -> bool:
-            return isinstance(notification, Note) and notification.fields.get("node") == node
+            if not isinstance(notification, Note) or notification.fields.get("node") != node:
+                return False
+            dialled = str(notification.fields.get("message"))  # an earlier dial may end only now
+            return not dialled.startswith("/") or dialled.startswith(address)
 
         def settled() -> bool:
             notes.extend(note for note in subscription.drain() if isinstance(note, Note))
@@ -91,21 +95,24 @@ class LinksApi:
         with driver.subscribe(concerned) as subscription:
             driver.post(StandingLinkRequested(node, address))
             await driver.wait_until(settled, CONNECT_S)
-        link = neighbours.ready_link(node)
+            if neighbours.ready_link(node) is not None:
+                await driver.wait_until(lambda: node in self._node.router.members, INTRODUCTION_S)
+                settled()
+        link = next((n for n in neighbours.view() if n.link == neighbours.ready_link(node)), None)
         if link is None:
             driver.post(StandingLinkRequested(node, address, wanted=False))
             raise _connect_failure(address, [note for note in notes if note.code in _FAILURES])
-        await driver.wait_until(lambda: node in self._node.router.members, INTRODUCTION_S)
-        delays = (each.delay_ns for each in neighbours.view() if each.link == link)
-        delay = next(delays, None)
-        warning = "its sky or link policy is not ours: only standing links join the two"
-        mismatch = any(note.code == "sky-mismatch" for note in notes)
+        warnings = []
+        if any(note.code == "sky-mismatch" for note in notes):
+            warnings.append("its sky or link policy is not ours: only standing links join the two")
+        if problem := clock_mismatch(self._context, link):
+            warnings.append(f"{problem.message}; {problem.advice}")
         return ConnectAnswer(
             node=node,
             name=self._names.name_of(node),
             address=address,
-            delay_ms=None if delay is None else round(delay / MILLISECOND, 6),
-            warning=warning if mismatch else None,
+            delay_ms=round(link.delay_ns / MILLISECOND, 6),
+            warning="; ".join(warnings) or None,
         )
 
     async def disconnect(self, request: NodeRequest) -> DisconnectAnswer:

@@ -22,7 +22,9 @@ from meshd.api.schema import (
     RecordingStatus,
 )
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.power import own_supply, reserve_of, sunlight_at
+from meshd.daemon.problems import problems_of
 from meshd.daemon.security import trust_status
 from meshd.distribution import installed_version
 from meshd.forwarding.neighbours import Neighbour
@@ -37,11 +39,9 @@ from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 class NodesApi:
     """Reads frozen views of the node, between its events."""
 
-    def __init__(
-        self, context: DaemonContext, links: Libp2pLinks, addresses: tuple[str, ...]
-    ) -> None:
+    def __init__(self, context: DaemonContext, links: Libp2pLinks, events: EventLog) -> None:
         self._context, self._node, self._names = context, context.node, context.names
-        self._links, self._addresses = links, addresses
+        self._links, self._events = links, events
 
     # --- this daemon ----------------------------------------------------------------------------
 
@@ -54,7 +54,7 @@ class NodesApi:
             version=installed_version(),
             home=str(context.home),
             pid=os.getpid(),
-            addresses=list(self._addresses),
+            addresses=list(context.listeners.announced),
             open=self._node.trust.policy.open,
         )
 
@@ -100,6 +100,7 @@ class NodesApi:
             events_handled=context.driver.handled,
             recording=self._recording(),
             warnings=self._warnings(now),
+            problems=list(problems_of(context, self._events)),
             power=own_supply(node, now),
         )
 

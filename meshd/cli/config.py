@@ -1,0 +1,211 @@
+"""`meshd config`, and what `meshd up` remembers: edits `config.toml`, whose comments stay."""
+
+from __future__ import annotations
+
+import os
+import shlex
+import stat
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from meshd.adapters.address import validate_address
+from meshd.adapters.atomic_file import unwritable_error, write_atomically
+from meshd.cli.output import (
+    Home,
+    Json,
+    print_json,
+    print_status,
+    print_table,
+    print_warning,
+    split_names,
+)
+from meshd.config import (
+    FILE,
+    LISTS,
+    PREFIX,
+    RIVALS,
+    Config,
+    check_key,
+    home_folder,
+    load_config,
+    read_settings,
+    sources_of,
+)
+from protocols.errors import InputError, MeshError
+
+ONE_START = ("record", "epoch", "speed", "upsets")
+"""Flags of experiments, which `meshd up` does not remember."""
+
+PATHS = ("catalog", "trust", "certificate", "record")
+
+
+def _complete_key() -> list[str]:
+    return list(Config.__struct_fields__)
+
+
+def show(home: Home = None, json: Json = False) -> None:
+    """Show each setting of the next start, and where it comes from.
+
+    Example: meshd config show
+    """
+    folder = home_folder(home)
+    config, sources = load_config(folder, {}), sources_of(folder, {})
+    rows = [(key, getattr(config, key), source) for key, source in sources.items()]
+    if json:
+        print_json({key: {"value": value, "source": source} for key, value, source in rows})
+    else:
+        shown = [(key, _text(value), source) for key, value, source in rows]
+        print_table(("KEY", "VALUE", "SOURCE"), shown, "")
+
+
+def set_(
+    key: Annotated[
+        str, typer.Argument(metavar="KEY", help="A setting.", autocompletion=_complete_key)
+    ],
+    values: Annotated[list[str], typer.Argument(metavar="VALUE", help="Several for a list.")],
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Write a setting to config.toml, for the next start.
+
+    Example: meshd config set slots 4
+    """
+    folder, key = home_folder(home), key.replace("-", "_")
+    check_key(key, "the command line")
+    if key not in LISTS and len(values) > 1:
+        raise InputError("bad-config", f"{key} takes one value; quote one that has blanks")
+    if key == "stations":
+        values = split_names(",".join(values))
+    config = load_config(folder, {key: values if key in LISTS else values[0]})
+    _check_value(key, values)
+    _change(folder, _changes(config, [key]), json)
+
+
+def _check_value(key: str, values: list[str]) -> None:
+    """Raise now what only the next start would, perhaps that of a unit at night."""
+    from meshd.adapters.clock import parse_epoch
+
+    for value in filter(None, values):
+        match key:
+            case "bootstrap":
+                validate_address(value)
+            case "epoch":
+                parse_epoch(value)
+            case "constellation" | "stations":
+                from meshd.sky import find_city, sources  # with numpy
+
+                (find_city if key == "stations" else sources.sky_from_constellation)(value)
+            case "catalog" | "trust" | "certificate" if not Path(_absolute(value)).exists():
+                print_warning(f"{_absolute(value)} does not exist, and the next start needs it")
+
+
+def unset(
+    keys: Annotated[
+        list[str], typer.Argument(metavar="KEY", help="Settings.", autocompletion=_complete_key)
+    ],
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Remove settings from config.toml: their defaults hold again.
+
+    Example: meshd config unset constellation city
+    """
+    folder = home_folder(home)
+    written = read_settings(folder)
+    keys = [key if key in written else key.replace("-", "_") for key in keys]
+    for key in keys:
+        if key not in written:  # a misspelt one in the file can be removed too
+            check_key(key, "the command line")
+    _change(folder, dict.fromkeys(keys), json)
+    try:
+        load_config(folder, {})
+    except MeshError as error:
+        print_warning(f"no daemon starts with what is left: {error.message}")
+
+
+def describe_remembered(home: Path, config: Config, flags: Mapping[str, Any]) -> list[str]:
+    """What a start takes from config.toml, the permission to run commands first."""
+    keys = [key for key, source in sources_of(home, flags).items() if source == FILE]
+    lines = []
+    if config.allow_command and "allow_command" in keys:
+        keys.remove("allow_command")
+        lines.append(
+            f"from {FILE}: jobs may run commands as your user (--no-allow-command ends it)"
+        )
+    if keys:
+        pairs = (f"{key}={shlex.quote(_text(getattr(config, key)))}" for key in keys)
+        lines.append(f"from {FILE}: {' '.join(pairs)}")
+    return lines
+
+
+def remember(home: Path, config: Config, flags: Mapping[str, Any]) -> None:
+    """Write the flags of a start that has succeeded. A file that is read-only gives a warning."""
+    keys = [key for key, value in flags.items() if value is not None and key not in ONE_START]
+    try:
+        _write(home, _changes(config, keys))
+    except MeshError as error:
+        print_warning(f"the next start needs these flags again: {error.message}")
+
+
+def _changes(config: Config, keys: list[str]) -> dict[str, Any]:
+    """The values of these keys for the file, and None for the keys that they replace."""
+    changes: dict[str, Any] = {}
+    for key in keys:
+        value = getattr(config, key)
+        if key in PATHS and value:  # the next start may be in another folder
+            value = tuple(map(_absolute, value)) if key in LISTS else _absolute(value)
+        changes[key] = list(value) if key in LISTS else value
+        if value and key in RIVALS:
+            changes[RIVALS[key]] = None
+    return changes
+
+
+def _absolute(path: str) -> str:
+    return str(Path(path).expanduser().absolute())
+
+
+def _change(home: Path, changes: dict[str, Any], json: bool) -> None:
+    changed = _write(home, changes)
+    if json:
+        print_json(changed)
+    for key, value in changed.items():
+        print_status(f"{key} is unset" if value is None else f"{key} = {_text(value)}")
+    print_status(f"{home / FILE} {'counts from the next start' if changed else 'is unchanged'}")
+    for variable in (PREFIX + key.upper() for key in changes):
+        if variable in os.environ:
+            print_warning(f"{variable} is set, and comes before the file")
+
+
+def _write(home: Path, changes: Mapping[str, Any]) -> dict[str, Any]:
+    """None removes a key. Returns what differed. Raises MeshError "unwritable-file"."""
+    before, path = read_settings(home), (home / FILE).resolve()
+    changed = {key: value for key, value in changes.items() if before.get(key) != value}
+    if not changed:
+        return {}
+    import tomlkit  # 20 ms
+
+    try:
+        home.mkdir(mode=0o700, parents=True, exist_ok=True)
+        path.touch(mode=0o600)
+        with path.open("r+", encoding="utf-8-sig") as file:  # fails where it is read-only
+            document, mode = tomlkit.load(file), stat.S_IMODE(path.stat().st_mode)
+    except OSError as error:
+        raise unwritable_error(path, error) from None
+    for key, value in changed.items():
+        if value is None:
+            del document[key]
+        else:
+            document[key] = value
+    write_atomically(path, tomlkit.dumps(document).encode(), mode)
+    return changed
+
+
+def _text(value: object) -> str:
+    if isinstance(value, tuple | list):
+        value = ",".join(value)
+    if isinstance(value, bool):
+        return str(value).lower()
+    return "-" if value in (None, "") else str(value)

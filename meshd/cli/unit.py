@@ -1,0 +1,131 @@
+"""`meshd unit`: what systemd or launchd needs to start the daemon of a home."""
+
+from __future__ import annotations
+
+import getpass
+import os
+import re
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from meshd.adapters.log_file import LOG
+from meshd.api.socket_path import SOCKET, fits_a_socket
+from meshd.cli.output import Home
+from meshd.cli.up import WAIT_VARIABLE
+from meshd.config import PREFIX, Config, home_folder, load_config, sources_of
+
+SYSTEMD = """\
+[Unit]
+Description=meshd, one node of a mesh of satellites
+After=network-online.target
+Wants=network-online.target
+
+[Service]
+Type=notify{user}
+Environment={environment}
+ExecStartPre=+{make_home}
+ExecStart={start}
+Restart=on-failure
+RestartSec=2
+TimeoutStartSec=120
+TimeoutStopSec=30
+KillMode=mixed
+UMask=0077
+NoNewPrivileges=yes
+ProtectSystem=strict
+ReadWritePaths={home}
+{tmp}
+LimitNOFILE=65536
+
+[Install]
+WantedBy={target}
+"""
+
+SHARED_TMP = "ReadWritePaths=/tmp\nUnsetEnvironment=XDG_RUNTIME_DIR"
+"""In place of a private /tmp, which would hide files there, and the socket of a long home."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Service:
+    home: Path
+    user: str | None
+    """Of a unit of the machine: as root the daemon would make its key and files root's."""
+    environment: dict[str, str]
+
+    @property
+    def command(self) -> list[str]:
+        return [sys.executable, "-P", "-m", "meshd.cli", "up", "--home", str(self.home)]
+
+
+def unit(
+    system: Annotated[
+        bool, typer.Option("--system", help="A unit of the machine, not of your user.")
+    ] = False,
+    home: Home = None,
+) -> None:
+    """Print a unit that runs the daemon of this home.
+
+    It is systemd's, on macOS launchd's. The daemon has the settings of `meshd config show`.
+
+    Example: meshd unit > ~/.config/systemd/user/meshd.service
+    """
+    folder = home_folder(home)
+    config = load_config(folder, {})
+    with suppress(OSError):  # below /var/lib, say: the unit makes it
+        folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    variables = (source for source in sources_of(folder, {}).values() if source.startswith(PREFIX))
+    environment = {name: os.environ[name] for name in variables}
+    environment |= {WAIT_VARIABLE: "1", "NUMBA_CACHE_DIR": str(folder / "kernels")}
+    service = _Service(folder, getpass.getuser() if system else None, environment)
+    text = _launchd(service) if sys.platform == "darwin" else _systemd(service, config)
+    typer.echo(text, nl=False)
+
+
+def _systemd(service: _Service, config: Config) -> str:
+    home = str(service.home)
+    paths = (home, sys.executable, __file__, config.certificate, *config.trust, *config.catalog)
+    in_tmp = any(path.startswith(("/tmp/", "/var/tmp/")) for path in paths)
+    owner = ["-o", service.user] if service.user else []
+    script = 'test -e "$0" || exec install -d -m 700 "$@" "$0"'
+    return SYSTEMD.format(
+        user=f"\nUser={service.user}" if service.user else "",
+        environment=" ".join(_word(f"{k}={v}") for k, v in service.environment.items()),
+        make_home=_command_line(["/bin/sh", "-c", script, home, *owner]),
+        start=_command_line(service.command),
+        home=_word(home),
+        tmp=SHARED_TMP if in_tmp or not fits_a_socket(service.home / SOCKET) else "PrivateTmp=yes",
+        target="multi-user.target" if service.user else "default.target",
+    )
+
+
+def _command_line(words: list[str]) -> str:
+    return " ".join(_word(word.replace("$", "$$")) for word in words)
+
+
+def _word(text: str) -> str:
+    """Quoted by systemd.syntax(7), which is not the shell's."""
+    if re.fullmatch(r"[\w/.=:,@+-]+", text):
+        return text
+    escapes = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "\r": "\\r", "%": "%%"}
+    return '"' + "".join(escapes.get(letter, letter) for letter in text) + '"'
+
+
+def _launchd(service: _Service) -> str:
+    import plistlib
+
+    job = {
+        "Label": "meshd",
+        "ProgramArguments": service.command,
+        "EnvironmentVariables": service.environment,
+        "RunAtLoad": True,
+        "KeepAlive": {"SuccessfulExit": False},  # so that `meshd down` holds
+        "ExitTimeOut": 30,
+        "Umask": 0o077,
+        "StandardErrorPath": str(service.home / LOG),
+    }
+    return plistlib.dumps(job | ({"UserName": service.user} if service.user else {})).decode()

@@ -1,0 +1,104 @@
+"""A machine that sleeps, and one whose clock is set, played with injected clocks."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+import time
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from meshd.adapters.clock import MissionClock, parse_instant
+from meshd.adapters.interfaces import dialable, stand_in
+from meshd.api.schema import PingRequest
+from meshd.config import Config
+from meshd.daemon import up
+from protocols.types import HOUR, MINUTE, SECOND
+from tests import patience
+from tests.cli.conftest import meshd
+from tests.daemon.conftest import DaemonGroup, until
+
+WITH_OFFSET = """
+import pathlib, sys, time
+offset, utc = pathlib.Path(sys.argv.pop()), time.time_ns
+time.time_ns = lambda: utc() - 3_600 * 10**9 * offset.exists()
+from meshd.cli import main
+main()
+"""
+
+
+@pytest.mark.parametrize("counts_sleep", [True, False])
+async def test_after_three_days_of_sleep_plans_and_presences_are_new(
+    group: DaemonGroup, counts_sleep: bool
+) -> None:
+    slept_ns = 0
+    group.shared.standalone = True
+    group.shared.clock = clock = MissionClock(
+        time_ns=lambda: time.time_ns() + slept_ns,
+        monotonic_ns=lambda: time.monotonic_ns() + slept_ns * counts_sleep,
+    )
+    sky = {"constellation": "S:1400:86.4:24/3/1", "stations": ("London",)}
+    a, b = await group.up("a", Config(city="London", **sky)), await group.up("b")
+    group.join(a, b)
+    await until(lambda: len(b.node.router.members) == 2)
+    slept_ns = 72 * HOUR
+    await until(lambda: a.api.events.counts["clock-jumped"] == 1)
+    await until(lambda: a.node.router.plan.start <= clock.now() < a.node.router.plan.end)
+    c = await group.up("c")
+    group.join(c, b)
+    await until(lambda: sum(node.reachable for node in c.api.nodes.nodes()) == 3)
+    assert (await c.api.links.ping(PingRequest("London", 1, 0.0))).received == 1
+    assert a.api.nodes.status().problems == []
+
+
+async def test_a_small_step_back_is_one_event(group: DaemonGroup) -> None:
+    step_ns = 0
+    group.shared.standalone = True
+    group.shared.clock = clock = MissionClock(time_ns=lambda: time.time_ns() - step_ns)
+    a = await group.up("a")
+    await a.api.links.ping(PingRequest("a", 1, 0.0))
+    step_ns = 3 * SECOND // 2
+    await until(lambda: clock.ahead_ns() == 0 and "clock-slowed" in a.api.events.counts)
+    assert (a.api.events.counts["clock-slowed"], a.api.events.counts["clock-jumped"]) == (1, 0)
+
+
+def test_an_hour_back_the_node_starts_anew_from_its_store(tmp_path: Path) -> None:
+    home, offset = tmp_path / "a", tmp_path / "offset"
+    command = [sys.executable, "-c", WITH_OFFSET, "up", "--name", "a", "--home", home, offset]
+    daemon = subprocess.Popen(command)
+    try:
+        patience.until(lambda: meshd("send", "a", "before", home=home).code == 0, 30)
+        before = meshd("id", "--json", home=home).json
+        offset.touch()
+        patience.until(lambda: "clock-reset     seconds=3600" in meshd("events", home=home).out, 20)
+        now = parse_instant(meshd("status", "--json", home=home).json["mission_time"])
+        assert abs(time.time_ns() - HOUR - now) < 5 * MINUTE
+        assert meshd("id", "--json", home=home).json == before
+        assert meshd("recv", "--count", "1", "--raw", home=home).out == "before"
+    finally:
+        daemon.terminate()
+        patience.communicate(daemon, 30)
+    assert daemon.returncode == 0
+
+
+@pytest.mark.parametrize(
+    ("after_s", "waited_s", "last"), [(0, 0, ""), (7, 7, "the clock is"), (999, 60, "warning:")]
+)
+def test_the_clock_is_awaited_for_a_minute_at_most(
+    after_s: int, waited_s: int, last: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    sleeps, lines = [], [""]
+    monkeypatch.setattr(up, "time", SimpleNamespace(sleep=sleeps.append))
+    monkeypatch.setattr(up, "is_synchronised", lambda: sum(sleeps) >= after_s)
+    up.await_synchronised_clock(lines.append)
+    assert sum(sleeps) == waited_s and lines[-1].startswith(last)
+
+
+def test_an_address_is_followed_on_its_own_interface_alone() -> None:
+    machine = {"2001:db8::7": "wlan0", "192.0.2.7": "wlan0", "198.51.100.7": "eth0"}
+    assert stand_in("/ip4/203.0.113.7/tcp/1", "wlan0", machine) == "192.0.2.7"
+    assert stand_in("/ip4/203.0.113.7/tcp/1", "vpn0", machine) == "127.0.0.1"
+    assert dialable(["/ip6/::/tcp/1"], machine) == ["/ip6/2001:db8::7/tcp/1"]
+    assert dialable(["/ip4/0.0.0.0/tcp/1"], {}) == ["/ip4/127.0.0.1/tcp/1"]
