@@ -108,6 +108,8 @@ def mesh(daemons: Homes) -> Homes:
         assert "linked to bob" in run.out
     for name in ("alice", "bob", "carol"):
         until(partial(_knows_all, daemons[name]), WITHIN_S)
+    # For the way back alice needs the links of carol, which gossip brings up to 2 s later.
+    until(lambda: meshd("route", "carol", "alice", home=daemons["alice"]).code == 0, WITHIN_S)
     return daemons
 
 

@@ -48,7 +48,9 @@ async def test_after_three_days_of_sleep_plans_and_presences_are_new(
     await until(lambda: a.node.router.plan.start <= clock.now() < a.node.router.plan.end)
     c = await group.up("c")
     group.join(c, b)
-    await until(lambda: sum(node.reachable for node in c.api.nodes.nodes()) == 3)
+    await until(
+        lambda: sum(node.reachable for end in (a, c) for node in end.api.nodes.nodes()) == 6
+    )
     assert (await c.api.links.ping(PingRequest("London", 1, 0.0))).received == 1
     assert a.api.nodes.status().problems == []
 
