@@ -232,6 +232,7 @@ async def test_cancelling_closes_every_socket() -> None:
     assert tasks() == before_tasks
 
 
+@pytest.mark.long
 async def test_a_hundred_links_leave_nothing_behind() -> None:
     async with running_hosts(2) as (a, b):
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import Any
 
+import pytest
 import trio
 from libp2p.custom_types import TProtocol
 from libp2p.network.stream.exceptions import StreamClosed, StreamEOF, StreamError, StreamReset
@@ -100,6 +101,7 @@ async def test_connections_of_a_peer_are_bounded() -> None:
         await a.event(LinkUp)
 
 
+@pytest.mark.long
 async def test_a_thousand_unused_streams_do_no_harm() -> None:
     times = RequestLimits(frame_s=1.0, end_s=0.2)
     requests, limits = ClientRequests(FakeService(), times), TransportLimits(negotiate_s=4.0)

@@ -240,6 +240,7 @@ def test_starlink_meets_the_goals_of_topology(starlink: Sky) -> None:
 
 
 @needs_shared
+@pytest.mark.long
 def test_tiny_noise_changes_no_link_of_starlink(starlink: Sky) -> None:
     policy, block = policy_for(starlink), NOON // BLOCK_NS
     text = (SHARED / "catalog/starlink-2025-09-23.tle").read_text()

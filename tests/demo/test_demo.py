@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
 import trio
 
 from meshd.adapters.identity import SignatureCache
@@ -12,6 +13,7 @@ from meshd.demo.constellation import Demo, DemoFacts, run_demo
 from sim.replay import replay_recording
 
 
+@pytest.mark.long
 def test_the_demo_keeps_its_promises_and_replays(tmp_path: Path) -> None:
     """One run for both claims: all 72 daemons are recorded, and each recording replays the same."""
     lines: list[str] = []

@@ -34,6 +34,7 @@ def theirs(paths: list[Path]) -> list[str]:
     return [str(THEIRS.identify_path(path).output.label) for path in paths]
 
 
+@pytest.mark.long
 def test_labels_of_this_repository_are_magikas() -> None:
     root = Path(meshd.__file__).parent.parent
     paths = [*file_types.files_below(root / "protocols"), *file_types.files_below(DIGITS)]

@@ -25,6 +25,7 @@ def test_a_script_of_a_release_is_loaded(path: Path) -> None:
     assert callable(load_script(path))
 
 
+@pytest.mark.long
 def test_a_script_of_a_release_takes_the_same_way() -> None:
     """The quickest of them, some seconds."""
     (path,) = [path for path in SCRIPTS if path.stem == "leader-lost"]

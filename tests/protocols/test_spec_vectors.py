@@ -7,6 +7,7 @@ import hmac
 import json
 import re
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -84,6 +85,7 @@ def kinds() -> dict[str, Any]:
     return {kind.__struct_config__.tag: kind for kind in (*in_unions, *alone)}
 
 
+@cache
 def structs() -> dict[str, Any]:
     """Every message with the records inside it, also those that are encoded as bytes."""
     waiting = [*kinds().values(), record.Statement, Certificate, receipt.WorkReceipt]

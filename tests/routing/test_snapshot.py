@@ -165,6 +165,7 @@ def test_plan_links_of_one_site_and_of_all() -> None:
 
 
 @needs_shared
+@pytest.mark.long
 def test_london_to_sydney_over_the_real_catalogue() -> None:
     catalog = parse_catalog((SHARED / "catalog/starlink-2025-09-23.tle").read_text())
     sky = sky_from_catalog(catalog, CITIES)

@@ -68,6 +68,7 @@ def test_a_service_keeps_its_state_while_the_disk_is_full():
     assert (service.row.stopped, service.row.turn) == (True, 8)
 
 
+@pytest.mark.long
 def test_work_that_nobody_has_power_for_is_not_offered_all_the_time():
     """All had declined, and were asked again each second: 130 events a second for two shards."""
     craft = replace(SPACECRAFT["bench"], lamp_period_ns=HOUR, lamp_night_ns=HOUR // 2)

@@ -141,6 +141,7 @@ def test_partition_outage_and_restart_at_five_times_the_speed(homes: Path) -> No
     assert list(homes.iterdir()) == []
 
 
+@pytest.mark.long
 def test_a_process_that_dies_is_named_and_nothing_is_left(homes: Path) -> None:
     found: list[int] = []
 
