@@ -11,7 +11,7 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.address import validate_address
+from meshd.adapters.address import split_address, validate_address
 from meshd.adapters.atomic_file import unwritable_error, write_atomically
 from meshd.cli.output import (
     Home,
@@ -157,6 +157,10 @@ def _changes(config: Config, keys: list[str]) -> dict[str, Any]:
         value = getattr(config, key)
         if key in PATHS and value:  # the next start may be in another folder
             value = tuple(map(_absolute, value)) if key in LISTS else _absolute(value)
+        if key == "listen":  # as multiaddrs, which release 0.1.0 reads too
+            value = [split_address(address)[1] for address in value]
+        if key == "bootstrap":
+            value = [validate_address(address)[1] for address in value]
         changes[key] = list(value) if key in LISTS else value
         if value and key in RIVALS:
             changes[RIVALS[key]] = None

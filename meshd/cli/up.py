@@ -235,9 +235,9 @@ def _check_new_addresses(listen: Sequence[str], home: Path) -> None:
     """One that this machine once had is a warning of the daemon; one it never had is a mistake."""
     from meshd.adapters.interfaces import own_ip, read_interfaces
 
-    for address in listen:
+    for _, address in map(split_address, listen):
         known = address in read_settings(home).get("listen", ())
-        if not known and own_ip(split_address(address)[1]) is None:
+        if not known and own_ip(address) is None:
             own = ", ".join(["127.0.0.1", *read_interfaces()])
             message = f"{address} is not of this machine, which has {own}; 0.0.0.0 is all of them"
             raise MeshError("cannot-listen", f"{message}, and --announce names a mapped port")

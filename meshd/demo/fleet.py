@@ -17,7 +17,7 @@ import trio
 
 from meshd.adapters.clock import MissionClock
 from meshd.config import Config
-from meshd.core import RecordsLoaded
+from meshd.core import RecordsLoaded, TimerFired
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.planner import PlanSource
 from protocols.types import SECOND, Instant, NodeId
@@ -99,6 +99,12 @@ class DaemonFleet:
         )
         for daemon in self.daemons.values():
             daemon.driver.post(RecordsLoaded(roster))
+
+    async def release(self, clock: HeldClock) -> None:
+        """Start a clock that was held, and wake the daemons: their timers stood with it."""
+        await clock.start_at(clock.real())
+        for daemon in self.daemons.values():
+            daemon.driver.post(TimerFired())
 
     def name_of(self, node: NodeId) -> str:
         """The name of a daemon that runs; else its id."""

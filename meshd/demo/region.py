@@ -72,7 +72,7 @@ async def _run(place: str, tell: Tell) -> RegionFacts:
         await nursery.start(shared.pool.run)
         await shared.pool.start_all()
         await start_daemons(fleet, config, tell, choose=partial(_passing, region))
-        await clock.start_at(clock.real())
+        await fleet.release(clock)
         services = fleet.daemons[city].api.services
         await services.start(StartServiceRequest(NAME, _turn(region), EVERY_S))
         tell(f"a service counts over {city}, while time runs {SPEED:g} times as fast")
@@ -134,5 +134,7 @@ async def _wait_for_hand_overs(services: ServicesApi, tell: Tell) -> ServiceDeta
             tell(f"{tenure.node_name} runs the service{gap}; its count is {state}")
         if count > HAND_OVERS:
             return service
-    message = f"{count} satellites ran the service, then none for {STALL_S:g} s"
+    message = (
+        f"{count} satellites ran the service, then none for {STALL_S:g} s; is this computer busy?"
+    )
     raise MeshError("too-few-hand-overs", message)

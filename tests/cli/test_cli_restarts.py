@@ -69,6 +69,7 @@ def test_settings_are_set_shown_and_unset(tmp_path: Path) -> None:
         "set city London",
         "set satellite iridium-1-1",
         "set allow-command true",
+        "set listen 127.0.0.1:4001",
         "set slots 4",
         "unset slots",
     ):
@@ -86,6 +87,7 @@ def test_settings_are_set_shown_and_unset(tmp_path: Path) -> None:
         "stations": ["London", "Sydney"],
         "satellite": "iridium-1-1",
         "allow_command": True,
+        "listen": ["/ip4/127.0.0.1/tcp/4001"],
     }
     shown = meshd("config", "show", "--json", home=tmp_path, MESHD_NAME="x").json
     assert [tuple(shown[key].values()) for key in ("name", "allow_command", "slots")] == [

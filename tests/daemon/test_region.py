@@ -49,7 +49,7 @@ async def test_a_counting_service_is_handed_over_and_never_counts_back(tmp_path:
             await fleet.start(name, replace(RING, satellite=name), source)
         await shared.pool.start_all()
         fleet.load_presences()
-        await clock.start_at(clock.real())
+        await fleet.release(clock)
         services, counted = home.api.services, [0]
         await services.start(StartServiceRequest("count", COUNT, 20.0))
         answer = await services.ask("count", AskServiceRequest("more", WITHIN_S))
