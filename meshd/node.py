@@ -230,7 +230,7 @@ class Node:
         """Take one event; return the effects for the driver, in order."""
         self._commits = False
         effects = self._wake(now) if isinstance(event, TimerFired) else self._deliver(event, now)
-        if isinstance(event, Started | AddressesChanged):
+        if isinstance(event, (Started, AddressesChanged)):  # a union would be built each time
             presence = self.config.presence(event.addresses[:ADDRESSES_MAX])
             effects += self._deliver(Publish(presence, PRESENCE_TTL_NS), now)
         return worker_orders_first(effects) if self._commits else effects

@@ -53,6 +53,13 @@ def public_key_of(node: str) -> bytes:
     return raw[len(_ED25519_PREFIX) :]
 
 
+def parse_node_id(text: str) -> NodeId:
+    """A node id that a person gave, in either form. InputError "bad-node-id"."""
+    node = in_base58(text)
+    public_key_of(node)
+    return node
+
+
 def split_address(text: str) -> tuple[NodeId | None, str]:
     """The node id in an address, if there is one, and the address without it.
 
@@ -75,9 +82,8 @@ def split_address(text: str) -> tuple[NodeId | None, str]:
         return None, where
     if len(rest) != 2 or rest[0] != "p2p":
         raise _bad(text, f"after the port only /p2p/ID may stand, not {'/' + '/'.join(rest)!r}")
-    node = in_base58(rest[1])
     try:
-        public_key_of(node)
+        node = parse_node_id(rest[1])
     except InputError as error:
         raise _bad(text, error.message) from error
     return node, where

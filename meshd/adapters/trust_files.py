@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from meshd.adapters.address import in_base58, public_key_of
+from meshd.adapters.address import parse_node_id
 from meshd.trust.policy import OPERATORS_MAX, Operator, TrustPolicy
 from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import InputError, MeshError, ProtocolError
@@ -61,10 +61,9 @@ def _read_file(path: Path) -> _TrustFile:
 
 def _node_id(node: str, path: Path) -> NodeId:
     try:
-        public_key_of(in_base58(node))
+        return parse_node_id(node)
     except InputError as error:
         raise InputError("bad-trust", f"{path}: {error.message}") from None
-    return in_base58(node)
 
 
 def read_certificate(path: Path) -> SignedCertificate:

@@ -90,8 +90,6 @@ def _check_value(key: str, values: list[str]) -> None:
 
     for value in filter(None, values):
         match key:
-            case "bootstrap":
-                validate_address(value)
             case "epoch":
                 parse_epoch(value)
             case "constellation" | "stations":

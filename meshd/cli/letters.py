@@ -9,7 +9,7 @@ from typing import Annotated
 
 import typer
 
-from meshd.cli.completion import complete_node
+from meshd.cli.connect import NodeName
 from meshd.cli.output import Home, Json, format_bytes, print_json, print_table
 from meshd.client.connection import Client
 from meshd.client.mesh import Letter, Mesh
@@ -20,12 +20,7 @@ Port = Annotated[str, typer.Option("--port", "-p", help="The program or person t
 
 
 def send(
-    node: Annotated[
-        str,
-        typer.Argument(
-            metavar="NODE", help="A node's name, site or id.", autocompletion=complete_node
-        ),
-    ],
+    node: NodeName,
     text: Annotated[str | None, typer.Argument(help="The text of the letter [stdin].")] = None,
     file: Annotated[Path | None, typer.Option("--file", "-f", help="Send a file.")] = None,
     port: Port = INBOX,

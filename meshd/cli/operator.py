@@ -15,7 +15,7 @@ from typing import Annotated, Any, Literal, TypeAlias
 import msgspec
 import typer
 
-from meshd.adapters.address import in_base58, public_key_of
+from meshd.adapters.address import in_base58, parse_node_id
 from meshd.cli.output import (
     Home,
     Json,
@@ -111,8 +111,7 @@ def sign(
     from meshd.adapters.trust_files import certificate_text
     from meshd.sky.timescale import format_time
 
-    node = in_base58(node)
-    public_key_of(node)
+    node = parse_node_id(node)
     authority = CertificateAuthority.open(folder_of(operator))
     begin, length = _instant(at) - EARLY_NS, round(days * 24 * HOUR)
     record, issued = authority.certify(NodeId(node), site, tuple(role or ()), begin, length)
@@ -214,8 +213,7 @@ def grant(
 
     until = _instant(at) + round(hours * HOUR)
     if client:
-        client = in_base58(client)
-        public_key_of(client)
+        client = parse_node_id(client)
     bounds = auth.CapabilityBounds(
         until, tuple(kind or ()), slots, NodeId(client) if client else None
     )

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-ROOT = Path(__file__).parents[2]
-PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+from tests.docs.blocks import PAGES, ROOT
+
 HOMES = "docs|meshd|protocols|sim|tests"
 CODE = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 
