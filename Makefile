@@ -35,7 +35,7 @@ add() { \
   "$$env/bin/uv" pip install --quiet --no-config --python "$$env/bin/python" --no-deps "$$@" || { \
     echo 'uv could not; pip tries, which takes minutes' >&2; \
     "$$env/bin/python" -m pip install --quiet --no-deps "$$@"; } || \
-  fail 'the installation failed; docs/install.md says which machines have all wheels'; }; \
+  fail 'the installation failed; docs/install.md says which systems were tried'; }; \
 python="$(PYTHON)"; \
 [ -z "$$python" ] || suits "$$python" ensurepip || \
   fail "PYTHON=$$python is no Python 3.11 to 3.13 with its venv module"; \

@@ -47,13 +47,13 @@ class Listeners:
         choices = [self._at_ports_of(self._asked)]
         with suppress(OSError, ValueError):  # none, or cut short
             asked, _, bound = (self._home / PORT_FILE).read_text("utf-8").partition("\n\n")
-            if asked == "\n".join(self._config.listen):
+            if asked == "\n".join(self._asked):
                 choices.insert(0, self._at_ports_of(bound.split("\n")))
         return choices
 
     def on_bound(self, addresses: tuple[str, ...]) -> None:
         self._bound = [address.partition("/p2p/")[0] for address in addresses]
-        text = "\n".join([*self._config.listen, "", *self._bound])
+        text = "\n".join([*self._asked, "", *self._bound])
         (self._home / PORT_FILE).write_text(text, encoding="utf-8")
 
     async def survey(self) -> bool:

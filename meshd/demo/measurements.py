@@ -229,6 +229,8 @@ class FleetProbe:
                     await reports.next()
                 job, now = origin.node.scheduler.coordinator.find(JOB), trio.current_time()
                 if job is None:
+                    if watchdog.has_stalled(None, now):
+                        raise MeshError("job-failed", f"{ends[0]} has not accepted the job")
                     continue
                 finished, delivered = job.count(Phase.FINISHED), job.count(Phase.DELIVERED)
                 stalled = watchdog.has_stalled((finished, delivered), now)

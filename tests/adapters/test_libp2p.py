@@ -107,7 +107,7 @@ async def test_two_nodes_that_dial_each_other_at_once_have_two_links() -> None:
 async def test_emulated_light_time_is_never_short_and_frames_overlap() -> None:
     async with running_hosts(2, emulate=lambda node: 0.2) as (a, b):
         link, _ = await join(a, b)
-        sent, soon = [], patience.Patience(1.5)
+        sent = []
         for i in range(50):
             sent.append(time.perf_counter())
             a.links.send(link, bytes([i]))
@@ -116,7 +116,7 @@ async def test_emulated_light_time_is_never_short_and_frames_overlap() -> None:
         assert b.frames() == [bytes([i]) for i in range(50)]
         flights = [at - out for at, out in zip(b.times[1:], sent, strict=True)]
         assert min(flights) >= 0.2
-        assert not soon.is_over()  # 50 flights, one after another, would take 10 s
+        assert b.times[-1] - sent[0] < 1.5  # 50 flights, one after another, would take 10 s
 
 
 async def test_close_sends_queued_frames_and_is_reported_once() -> None:

@@ -53,6 +53,12 @@ def test_a_closed_node_stays_closed_from_any_folder(
     assert (home / "config.toml").read_text().startswith("# the gateway\nslots = 2  # one core")
 
 
+def test_a_free_port_of_a_short_address_is_taken_again(homes: list[Path]) -> None:
+    before = up(homes[0], "--listen", "127.0.0.1:0")["addresses"]
+    meshd("down", home=homes[0])
+    assert up(homes[0])["addresses"] == before
+
+
 def test_a_start_that_fails_is_not_remembered(homes: list[Path]) -> None:
     assert meshd("up", "-d", "--constellation", "iridum", home=homes[0]).code == 4
     run = meshd("up", "-d", "--listen", "192.0.2.77:4001", home=homes[0])
