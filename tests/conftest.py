@@ -12,12 +12,16 @@ from hypothesis import settings
 
 from meshd.adapters.terminal import NO_PROGRESS_VARIABLE
 from meshd.placement import auction
+from meshd.telemetry import disable_telemetry
 
 pytest_plugins = ["sim.pytest_plugin"]
 
 # Where changes are judged (CI), each is by the same examples; new ones are sought everywhere else.
 settings.register_profile("meshd", deadline=None, derandomize="CI" in os.environ)
 settings.load_profile("meshd")
+
+# Some tests import onnxruntime themselves, to compare its results with those of the mesh.
+disable_telemetry()
 
 # What a command prints must not depend on the speed of the machine.
 os.environ[NO_PROGRESS_VARIABLE] = "1"

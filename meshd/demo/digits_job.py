@@ -36,7 +36,8 @@ class DigitsJob:
 
     def local(self) -> Array:
         """The labels that the model gives in this process, for all images at once."""
-        import onnxruntime  # 0.3 s and 40 MB: only to run a model here
+        # Importing onnxruntime takes 0.3 s and 40 MB, so only this method does it.
+        from meshd.workers.child.onnx_runtime import onnxruntime
 
         session = onnxruntime.InferenceSession(self.model, providers=["CPUExecutionProvider"])
         (labels,) = session.run(["label"], {session.get_inputs()[0].name: self.images})

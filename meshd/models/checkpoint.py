@@ -13,6 +13,7 @@ import numpy as np
 
 from meshd.adapters.user_files import read_user_settings, read_user_text
 from meshd.distribution import missing_models_extra
+from meshd.telemetry import disable_telemetry
 from meshd.workers.child.arrays import Array
 from meshd.workers.resident_calls import Vocabulary
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
@@ -85,6 +86,7 @@ def download(name: str) -> Path:
 
     Raises NotFound "unknown-model", MeshError "hub-unreachable", InputError "bad-model".
     """
+    disable_telemetry()
     try:
         import huggingface_hub as hub
         from huggingface_hub import errors

@@ -48,6 +48,10 @@ WAYS = {
     r"csv\.(reader|DictReader)": {
         "meshd/intake/tables.py": "plain_blanks",
     },
+    r"(?m)^\s*(import|from) (onnxruntime|huggingface_hub)\b": dict.fromkeys(
+        ("meshd/workers/child/onnx_runtime.py", "meshd/models/checkpoint.py"),
+        "disable_telemetry()",
+    ),
     r"fromisoformat|strptime": {"meshd/adapters/clock.py": ""},  # --epoch, read without NumPy
 }
 """What only these files may do, and what each must use for it."""

@@ -10,10 +10,10 @@ import time
 from typing import Any
 
 import numpy as np
-import onnxruntime
 
 from meshd.workers.child.arrays import Array
 from meshd.workers.child.onnx import REFUSALS
+from meshd.workers.child.onnx_runtime import onnxruntime
 from meshd.workers.resident_calls import Reply, RunStep, WriteRows
 from protocols.errors import MeshError
 from protocols.serve import Sampling

@@ -12,6 +12,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from meshd.core import RunShard
+from meshd.telemetry import telemetry_environment
 from protocols.types import SECOND
 
 FILES_MAX = 256
@@ -45,13 +46,17 @@ def prepare_process() -> None:
 
 
 def environment(folder: Path) -> dict[str, str]:
-    """The variables of a program whose files are in `folder`: none of the daemon's own."""
+    """Return the environment of a worker or a command whose files are in `folder`.
+
+    The daemon's environment may hold secrets, so only its telemetry settings are passed on.
+    """
     homebrew = "/opt/homebrew/bin:" if sys.platform == "darwin" else ""
     return {
         "PATH": f"{homebrew}/usr/local/bin:/usr/bin:/bin",
         "LANG": "C.UTF-8",
         "HOME": str(folder),
         "TMPDIR": str(folder),
+        **telemetry_environment(),
     }
 
 

@@ -9,12 +9,11 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-import onnxruntime
-from onnxruntime.capi import onnxruntime_pybind11_state as ort
 
 from meshd.workers.child import arrays, limits
 from meshd.workers.child.arrays import Array
 from meshd.workers.child.model_cache import ModelCache
+from meshd.workers.child.onnx_runtime import bindings, onnxruntime
 from protocols.errors import MeshError
 from protocols.features import best_first
 from protocols.jobspec import ANY_ACCELERATOR, CPU
@@ -22,16 +21,16 @@ from protocols.jobspec import ANY_ACCELERATOR, CPU
 _NPZ_BYTES_PER_ARRAY = 1024
 """More than the headers of one array in an .npz take, unless its name is very long."""
 REFUSALS = (
-    ort.EPFail,
-    ort.Fail,
-    ort.InvalidArgument,
-    ort.InvalidGraph,
-    ort.InvalidProtobuf,
-    ort.NoModel,
-    ort.NoSuchFile,
-    ort.NotFound,
-    ort.NotImplemented,
-    ort.RuntimeException,
+    bindings.EPFail,
+    bindings.Fail,
+    bindings.InvalidArgument,
+    bindings.InvalidGraph,
+    bindings.InvalidProtobuf,
+    bindings.NoModel,
+    bindings.NoSuchFile,
+    bindings.NotFound,
+    bindings.NotImplemented,
+    bindings.RuntimeException,
     RuntimeError,
     TypeError,
     ValueError,
