@@ -99,7 +99,7 @@ def _peers(ours: list[float]) -> Table:
 
 def show(console: Console) -> None:
     """Daemons of one slot, a process each; this release and the last take turns."""
-    trees = [ROOT, released_tree()] * TURNS
+    trees = [ROOT, released_tree("0.1.0")] * TURNS
     runs = [_script([sys.executable], "small_jobs.py", tree=tree) for tree in trees]
     now, before = (
         {key: statistics.median(run[key] for run in runs[at::2]) for key in runs[0]}

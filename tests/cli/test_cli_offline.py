@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 from typing import Any
 
@@ -74,8 +75,9 @@ def test_client_commands_load_nothing_heavy(tmp_path: Path) -> None:
 
 
 def test_version() -> None:
-    assert meshd("version").out == "meshd 0.1.0\n"
-    assert meshd("version", "--json").json == {"version": "0.1.0"}
+    project = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
+    assert meshd("version").out == f"meshd {project['version']}\n"
+    assert meshd("version", "--json").json == {"version": project["version"]}
 
 
 def test_an_offline_route_has_the_documented_fields() -> None:

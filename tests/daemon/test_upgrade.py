@@ -29,5 +29,7 @@ async def test_nothing_of_an_earlier_release_is_lost(release: str, tmp_path: Pat
 
 
 def test_there_is_a_store_of_this_release() -> None:
-    """`python -m tests.daemon.earlier_release VERSION` writes it."""
-    assert installed_version() in VERSIONS
+    """`python -m tests.daemon.earlier_release VERSION` writes it. A `.dev` version needs none."""
+    version = installed_version()
+    assert version in VERSIONS or ".dev" in version
+    assert {"0.1.0", "0.2.0"} <= set(VERSIONS)

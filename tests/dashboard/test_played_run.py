@@ -108,7 +108,7 @@ def test_a_run_keeps_its_catalogue(tmp_path: Path) -> None:
 def test_an_older_run_is_played_while_its_catalogue_is_the_same(
     browser: Browser, tmp_path: Path
 ) -> None:
-    saved = read_run(run(tmp_path, CATALOGUE, released_tree()))
+    saved = read_run(run(tmp_path, CATALOGUE, released_tree("0.1.0")))
     scene = RunScene(saved)
     assert scene.note == "" and scene.answers()[2][1].names == saved.outcome.nodes
     (tmp_path / "sky.tle").write_text("".join(LINES))

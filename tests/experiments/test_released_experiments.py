@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from pathlib import Path
 
 import pytest
@@ -15,28 +16,36 @@ from tests.experiments.expectations import hashes
 SCRIPTS = sorted((Path(__file__).parents[1] / "released").glob("*/experiments/*.py"))
 
 
-def test_there_are_twelve_scripts() -> None:
-    assert len(SCRIPTS) == 12
+def script_id(path: Path) -> str:
+    return f"{path.parents[1].name}-{path.stem}"
 
 
-@pytest.mark.parametrize("path", SCRIPTS, ids=lambda path: path.stem)
+def scripts_named(name: str) -> list[Path]:
+    return [path for path in SCRIPTS if path.stem == name]
+
+
+def test_each_release_has_twelve_scripts() -> None:
+    assert Counter(path.parents[1].name for path in SCRIPTS) == {"0.1.0": 12, "0.2.0": 12}
+
+
+@pytest.mark.parametrize("path", SCRIPTS, ids=script_id)
 def test_a_script_of_a_release_is_loaded(path: Path) -> None:
     assert open_scenario(str(path)).scenario.script == path.name
     assert callable(load_script(path))
 
 
 @pytest.mark.long
-def test_a_script_of_a_release_takes_the_same_way() -> None:
+@pytest.mark.parametrize("path", scripts_named("leader-lost"), ids=script_id)
+def test_a_script_of_a_release_takes_the_same_way(path: Path) -> None:
     """The quickest of them, some seconds."""
-    (path,) = [path for path in SCRIPTS if path.stem == "leader-lost"]
     outcome = run_experiment(open_scenario(str(path)), "heap", seed=1)
     assert outcome.trace_hash == hashes()["leader-lost"]
     assert outcome.broken == ()
 
 
-def test_a_script_of_a_release_sees_which_shards_run() -> None:
+@pytest.mark.parametrize("path", scripts_named("pipelines"), ids=script_id)
+def test_a_script_of_a_release_sees_which_shards_run(path: Path) -> None:
     """The state of a held shard was its `stage`: by it the pipelines of 0.1.0 are watched."""
-    (path,) = [path for path in SCRIPTS if path.stem == "pipelines"]
     watch = load_script(path).__globals__["_watch"]
     world = World(seed=1, start=1_000 * SECOND)
     world.add("a")

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import os
+import shutil
+import subprocess
 import sys
 import tempfile
 from pathlib import Path
@@ -10,18 +12,30 @@ from pathlib import Path
 import trio
 
 from meshd.cli import app as meshd
+from meshd.examples import DIGITS
 from sim.cli import app as meshsim
 from sim.drivers.clocks import SimClock
+from sim.scenario.files import EXPERIMENTS
+from tests.docs.blocks import BLOCKS
 from tests.released.surface import surface
 from tests.sim.test_replay import record_mesh
 
 HERE = Path(__file__).parent
-DRAWN = ("*.html", "*.csv", "summary.json")
+DRAWN = ("*.html", "*.csv", "summary.json", "sweep.lock")
 """What is made again from the rest."""
+
+TRANSIENT = ("*.log", "*.sock", "listening", "lock", "work")
+"""Files of a home that name the machine or matter only while a daemon runs."""
+
+OWN_TOPOLOGY = (
+    *("topology", "--constellation", "iridium", "--isl", "mine.py:four_nearest"),
+    *("--from", "2026-01-01T00:00:00Z", "--for", "10m"),
+)
+"""The command that predicts contacts with the link policy of the manual."""
 
 
 def write(folder: Path) -> None:
-    """A run, a sweep, a plan, a recording, an operator's files, and the surface."""
+    """Write everything that the running release stores and offers into `folder`."""
     os.chdir(HERE)  # results name their scenario as it was typed
     meshsim(["run", "three.toml", "--out", str(folder / "run")], standalone_mode=False)
     sweep = ["sweep", "three.toml", "--seeds", "1,2", "--jobs", "1", "--out", str(folder / "sweep")]
@@ -33,10 +47,46 @@ def write(folder: Path) -> None:
         clock = SimClock(5)
         trio.run(record_mesh, clock, Path(recordings), clock=clock)
         (Path(recordings) / "London.rec").rename(folder / "London.rec")
+    write_home(folder / "home")
+    write_own_algorithms(folder / "own-algorithms")
+    (folder / "experiments").mkdir()
+    for script in EXPERIMENTS.glob("[a-z]*.py"):
+        shutil.copy(script, folder / "experiments")
     for pattern in DRAWN:
         for path in folder.rglob(pattern):
             path.unlink()
     (folder / "surface.txt").write_text("\n".join(surface()) + "\n", encoding="utf-8")
+
+
+def write_home(target: Path) -> None:
+    """Write the home of a stopped daemon with a served model, an exposed port and a small blob."""
+    with tempfile.TemporaryDirectory() as scratch:
+        home = Path(scratch, "home")
+        command("up", "--name", "frozen", "--detach", home=home)
+        try:
+            command("serve", str(DIGITS / "digits.onnx"), home=home)
+            command("expose", "8080", home=home)
+            command("blob", "put", str(HERE / "three.toml"), home=home)
+        finally:
+            command("down", home=home)
+        shutil.copytree(home, target, ignore=shutil.ignore_patterns(*TRANSIENT))
+
+
+def write_own_algorithms(target: Path) -> None:
+    """Save the manual's link policy and routing rules, with a plan and a run that use them."""
+    target.mkdir()
+    for block in BLOCKS:
+        if block.page == "docs/research/own-algorithms.md" and block.file:
+            (target / block.file).write_text(block.text, encoding="utf-8")
+    os.chdir(target)
+    meshd([*OWN_TOPOLOGY, "--save", "plan"], standalone_mode=False)
+    meshsim(["run", "mine.toml", "--out", "run"], standalone_mode=False)
+
+
+def command(*words: str, home: Path) -> None:
+    """Run a command of the release in a process of its own."""
+    line = [sys.executable, "-m", "meshd.cli", *words, "--home", str(home)]
+    subprocess.run(line, cwd=HERE.parents[1], check=True)
 
 
 if __name__ == "__main__":

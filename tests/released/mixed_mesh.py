@@ -1,4 +1,4 @@
-"""Daemons of the released commit and of this one, each a process with a home of its own."""
+"""Daemons of an earlier release and of this commit, each a process with a home of its own."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import json
 import subprocess
 import sys
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
@@ -17,35 +17,60 @@ from tests.cli.conftest import meshd, up
 from tests.patience import HUNG_S
 
 ROOT = Path(__file__).parents[2]
-COMMIT = "ab1fe82"
 
 
-def released_tree() -> Path:
-    """Its source, from git, with its kernels compiled once."""
-    tree = ROOT / "build" / f"released-{COMMIT}"
+class Release(NamedTuple):
+    """How to build and run an earlier release from the history of this repository."""
+
+    commit: str
+    distribution: str
+    compiler: str
+    """The module that compiles the release's kernels."""
+
+
+RELEASES = {
+    "0.1.0": Release("ab1fe82", "meshd", "meshd.router.warm"),
+    "0.2.0": Release("b30e936", "meshd-orbit", "meshd.adapters.compiler"),
+}
+REPORTED_VERSION = "0.1.0"
+"""The version that both releases print, because 0.2.0 was released without raising it."""
+
+NO_TELEMETRY = "import os\nos.environ.setdefault('ORT_DISABLE_TELEMETRY', '1')\n"
+"""A `sitecustomize.py` for the workers of these releases, which do not inherit that variable."""
+
+
+def released_tree(version: str) -> Path:
+    """Return a folder with the source of a release and its compiled kernels, built on first use."""
+    release = RELEASES[version]
+    tree = ROOT / "build" / f"released-{release.commit}"
     tree.mkdir(parents=True, exist_ok=True)
     with (tree / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        metadata = tree / "meshd-0.1.0.dist-info" / "METADATA"
+        name = release.distribution.replace("-", "_")
+        metadata = tree / f"{name}-{REPORTED_VERSION}.dist-info" / "METADATA"
         if metadata.exists():
             return tree
-        command = ["git", "archive", COMMIT, "meshd", "protocols", "sim"]
+        command = ["git", "archive", release.commit, "meshd", "protocols", "sim"]
         archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
         if archive.returncode:
-            pytest.skip(f"this checkout lacks commit {COMMIT}: git fetch --unshallow")
+            pytest.skip(f"this checkout lacks commit {release.commit}: git fetch --unshallow")
         subprocess.run(["tar", "x"], input=archive.stdout, cwd=tree, check=True)
-        subprocess.run([sys.executable, "-m", "meshd.router.warm"], cwd=tree, check=True)
+        (tree / "sitecustomize.py").write_text(NO_TELEMETRY)
+        subprocess.run([sys.executable, "-m", release.compiler], cwd=tree, check=True)
         metadata.parent.mkdir(exist_ok=True)
-        metadata.write_text("Metadata-Version: 2.1\nName: meshd\nVersion: 0.1.0\n")
+        metadata.write_text(
+            f"Metadata-Version: 2.1\nName: {release.distribution}\nVersion: {REPORTED_VERSION}\n"
+        )
     return tree
 
 
 class MixedMesh:
     """Starts a name with either release, on the home and the port that it had."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, version: str) -> None:
         self.folder = folder
-        self.tree = released_tree()
+        self.version = version
+        self.tree = released_tree(version)
         self.facts: dict[str, Any] = {}
 
     def __getitem__(self, name: str) -> Mesh:
@@ -74,7 +99,7 @@ class MixedMesh:
             self.released("up", "-d", "--home", str(home), *flags) if released else up(home, *flags)
         )
         self.facts[name] = facts
-        assert ("problems" in self[name].status()) != released
+        assert (self[name].status()["version"] == REPORTED_VERSION) == released
 
     def logs(self) -> str:
         return "".join(

@@ -3,20 +3,34 @@
 from __future__ import annotations
 
 import json
+import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
+import numpy as np
 import pytest
 from typer.testing import CliRunner
 
 from meshd.adapters.identity import verify
 from meshd.cli import app as meshd
+from meshd.client import Mesh
+from meshd.client.connection import Client
+from meshd.distribution import installed_version
+from meshd.examples import DIGITS
 from meshd.recording import events_of, read
+from protocols.cid import cid_of
 from sim.cli import app as meshsim
 from sim.replay import replay_recording
+from sim.report.run_folder import read_run
+from tests.cli.conftest import meshd as command
+from tests.cli.conftest import up
+from tests.released.__main__ import OWN_TOPOLOGY
 from tests.released.surface import surface
 
 RELEASES = sorted(path.parent for path in Path(__file__).parent.glob("*/surface.txt"))
+
+HOMES = sorted(Path(__file__).parent.glob("*/home"))
+OWN_ALGORITHMS = sorted(Path(__file__).parent.glob("*/own-algorithms"))
 
 cli = CliRunner()
 
@@ -40,8 +54,11 @@ NEVER_TRUE = {
 operators as objects. The answers are those of then; the description is made from them now."""
 
 
-def test_there_are_releases() -> None:
-    assert RELEASES
+def test_every_release_is_frozen() -> None:
+    """`python -m tests.released VERSION` freezes one. A `.dev` version is not a release."""
+    frozen = {path.name for path in RELEASES}
+    assert frozen >= {"0.1.0", "0.2.0"}
+    assert installed_version() in frozen or ".dev" in installed_version()
 
 
 def test_every_name_that_users_type_or_import_is_still_there(release: Path) -> None:
@@ -55,9 +72,9 @@ def test_a_recording_is_read_whole(release: Path) -> None:
     assert len(list(events_of(read(data)))) > 200
 
 
-def test_a_recording_replays_the_same() -> None:
+def test_a_recording_replays_the_same(release: Path) -> None:
     """Who changes what a node does raises `meshd.core.revision.REVISION`."""
-    verdict = replay_recording((RELEASES[-1] / "London.rec").read_bytes(), verify)
+    verdict = replay_recording((release / "London.rec").read_bytes(), verify)
     assert verdict.difference is None
     assert verdict.events > 200
 
@@ -84,3 +101,41 @@ def test_a_saved_plan_is_the_plan_of_today(release: Path) -> None:
     changed = json.loads(cli.invoke(meshd, words).stdout)
     assert changed["contacts"] == 40
     assert changed["changes"] == {"gone": 0, "fresh": 0, "moved": 0, "moved_median_s": None}
+
+
+def test_a_continued_sweep_repeats_the_runs_of_another_release(release: Path, tmp_path: Path):
+    sweep = shutil.copytree(release / "sweep", tmp_path / "sweep")
+    scenario = str(release.parent / "three.toml")
+    words = ["sweep", scenario, "--seeds", "1", "--jobs", "1", "--out", str(sweep)]
+    assert cli.invoke(meshsim, words).exit_code == 0
+    record = json.loads((sweep / "as-written/seed-1/result.json").read_text(encoding="utf-8"))
+    assert record["versions"]["meshd"] == installed_version()
+
+
+@pytest.mark.parametrize("frozen", OWN_ALGORITHMS, ids=lambda path: path.parent.name)
+def test_a_link_policy_and_a_routing_rule_give_the_same_results(frozen, tmp_path, monkeypatch):
+    monkeypatch.chdir(shutil.copytree(frozen, tmp_path / "own"))
+    assert cli.invoke(meshd, [*OWN_TOPOLOGY, "--save", "today.plan"]).exit_code == 0
+    assert Path("today.plan").read_bytes() == Path("plan").read_bytes()
+    assert cli.invoke(meshsim, ["run", "mine.toml", "--out", "today"]).exit_code == 0
+    today, released = (read_run(Path(name)).outcome for name in ("today", "run"))
+    assert len(released.packets) == 20
+    assert today.packets == released.packets
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("frozen", HOMES, ids=lambda path: path.parent.name)
+def test_a_home_keeps_its_served_model_exposed_port_and_small_blob(frozen: Path, tmp_path: Path):
+    home = shutil.copytree(frozen, tmp_path / "home")
+    (home / "identity.key").chmod(0o600)  # git does not keep this mode
+    up(home)
+    try:
+        mesh = Mesh(home)
+        assert mesh.status()["name"] == "frozen"
+        (answer,) = mesh.infer("digits", np.load(DIGITS / "images.npy")[:1])
+        assert answer.outputs["label"][0] == np.load(DIGITS / "labels.npy")[0]
+        assert "8080" in command("expose", home=home).out
+        small = (frozen.parents[1] / "three.toml").read_bytes()
+        assert Client(home).blob(cid_of(small)) == small
+    finally:
+        command("down", home=home)

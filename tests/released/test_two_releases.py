@@ -1,4 +1,4 @@
-"""Daemons of 0.1.0 and of this commit live in one mesh, and take over each other's homes."""
+"""Daemons of a release and of this commit live in one mesh, and take over each other's homes."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from meshd.sky import format_time
 from sim.scenario.files import EXPERIMENTS
 from tests.cli.conftest import meshd
 from tests.patience import until
-from tests.released.mixed_mesh import MixedMesh
+from tests.released.mixed_mesh import RELEASES, MixedMesh
 
 pytestmark = pytest.mark.long
 
@@ -27,9 +27,13 @@ NODES = int(os.environ.get("UPGRADED_NODES", "4"))
 TROUBLE = ("Traceback", "bad-", "unknown-message", "sky-mismatch", "row-set-aside")
 
 
-@pytest.fixture
-def mesh(tmp_path: Path) -> Iterator[MixedMesh]:
-    with closing(MixedMesh(tmp_path)) as mixed:
+only_0_1_0 = pytest.mark.parametrize("mesh", ["0.1.0"], indirect=True)
+only_0_2_0 = pytest.mark.parametrize("mesh", ["0.2.0"], indirect=True)
+
+
+@pytest.fixture(params=RELEASES)
+def mesh(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MixedMesh]:
+    with closing(MixedMesh(tmp_path, request.param)) as mixed:
         yield mixed
         assert [
             line for line in mixed.logs().splitlines() if any(word in line for word in TROUBLE)
@@ -83,7 +87,7 @@ def test_a_mesh_is_upgraded_node_by_node_and_back_while_it_works(mesh: MixedMesh
     assert sorted(letters) == list(jobs.items())
 
 
-@pytest.mark.parametrize("released", [True, False], ids=["from 0.1.0", "to 0.1.0"])
+@pytest.mark.parametrize("released", [True, False], ids=["from the release", "to the release"])
 def test_blobs_cross_and_the_other_release_takes_a_job_over(
     mesh: MixedMesh, released: bool
 ) -> None:
@@ -110,7 +114,8 @@ def test_both_releases_lead_run_and_guard_tiny_shards(mesh: MixedMesh) -> None:
         assert mesh[leader].job(leader)["holders"] == 3
     new_key = Job(command=("printenv", "A"), env={"A": "b"}, shards=9)
     assert mesh["n1"].run(new_key, "env") == [b"b\n"] * 9
-    assert "n0" not in {row["holder_name"] for row in mesh["n1"].job("env")["shard_list"]}
+    if mesh.version == "0.1.0":  # which does not know the key `env`
+        assert "n0" not in {row["holder_name"] for row in mesh["n1"].job("env")["shard_list"]}
 
 
 def catalogue(folder: Path, count: int) -> str:
@@ -121,6 +126,7 @@ def catalogue(folder: Path, count: int) -> str:
     return str(folder / "sky.tle")
 
 
+@only_0_1_0
 @pytest.mark.parametrize("policy", ["fitted", "nearest"])
 def test_rules_1_predict_the_released_plan_byte_for_byte(mesh: MixedMesh, policy: str) -> None:
     old, new = mesh.folder / "old.plan", mesh.folder / "new.plan"
@@ -131,6 +137,7 @@ def test_rules_1_predict_the_released_plan_byte_for_byte(mesh: MixedMesh, policy
     assert "changes" in meshd(*words, "--against", str(old), "--json").json
 
 
+@only_0_1_0
 def test_a_catalogue_changes_its_rules_when_all_can_and_goes_back(mesh: MixedMesh) -> None:
     epoch = f"2025-09-23T07:00:00Z@{format_time(MissionClock().now())}"
     sky = "--catalog", catalogue(mesh.folder, 60), "--epoch", epoch, "--speed", "60"
@@ -157,6 +164,7 @@ def test_a_catalogue_changes_its_rules_when_all_can_and_goes_back(mesh: MixedMes
     until(lambda: plans() == released, 60)
 
 
+@only_0_1_0
 def test_a_released_daemon_relays_a_served_model_and_is_given_none(mesh: MixedMesh) -> None:
     for name in ("near", "relay", "far"):
         mesh.start(name, *(("--slots", "0") if name == "near" else ()), released=name == "relay")
@@ -170,3 +178,18 @@ def test_a_released_daemon_relays_a_served_model_and_is_given_none(mesh: MixedMe
     (answer,) = mesh["near"].infer("digits", np.load(DIGITS / "images.npy")[:1])
     assert answer.outputs["label"][0] == np.load(DIGITS / "labels.npy")[0]
     assert "[node-too-old]" in meshd("forward", "0:relay:80", home=mesh.folder / "near").err
+
+
+@only_0_2_0
+@pytest.mark.parametrize("released", [True, False], ids=["from the release", "to the release"])
+def test_a_model_is_served_on_a_daemon_of_the_other_release(mesh: MixedMesh, released: bool):
+    mesh.start("near", "--slots", "0", released=released)
+    mesh.start("far", released=not released)
+    mesh.client("near").post("/v1/connect", address=mesh.address("far"))
+    until(lambda: sum(node["reachable"] for node in mesh["near"].nodes()) == 2, 60)
+    served = meshd("serve", str(DIGITS / "digits.onnx"), home=mesh.folder / "near")
+    assert served.out == "digits is served on far\n"
+    until(lambda: mesh.client("far").get("/v1/served"), 60)
+    for name in ("near", "far"):
+        (answer,) = mesh[name].infer("digits", np.load(DIGITS / "images.npy")[:1])
+        assert answer.outputs["label"][0] == np.load(DIGITS / "labels.npy")[0]

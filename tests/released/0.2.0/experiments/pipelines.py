@@ -1,0 +1,111 @@
+"""Question: does a pipeline that has begun run through, where everybody has something to do?
+
+Method: 24 satellites of one slot each, of which other work fills three in four. Every 12 s a city
+submits a model in four parts of 5 s, each of which is 2 MB, over links of 20 Mb/s, and takes the
+output of the part before it. A pipeline stands still while it has begun, has not ended, and none of
+its parts runs. Four such parts alone take 20 s.
+
+Expectation: the parts have their places, and are there, before they are needed: at the median a
+pipeline stands still for less than a second in all, and for longer than a part takes next to never.
+"""
+
+from __future__ import annotations
+
+from meshd.jobs.states import Phase
+from protocols.cid import cid_of
+from protocols.jobspec import JobSpec, ShardSpec, StageSpec
+from protocols.types import MILLISECOND, SECOND, Duration, JobId
+from sim.engine.random_streams import random_stream
+from sim.scenario.actions import Submit
+from sim.world import World, submit_job
+
+CITIES = ["London", "Tokyo", "New York"]
+PARTS, PART_S, PART_BYTES = 4, 5.0, 2_000_000
+PIPELINES, EVERY_S = 10, 12
+SHARDS, SHARD_S, OTHERS_EVERY_S = 18, 10.0, 10
+"""Of other work."""
+STEP_NS = 200 * MILLISECOND
+WAITS = (Phase.WAITING, Phase.OFFERED, Phase.HELD)
+
+SCENARIO = {
+    "constellation": "D:1400:53:24/4/1",
+    "stations": CITIES,
+    "duration": "200s",
+    "sample_every": "100s",
+    "link": {"isl_rate_bps": 2e7},
+    "node": {"roster": "all"},
+    "expect": {
+        "done": PIPELINES,
+        "still_median_s_max": 1.0,
+        "stood_still_max": 0.1,
+    },
+}
+
+
+def experiment(world: World) -> dict[str, float]:
+    rng = random_stream(world.seed, "pipelines")
+    pipelines, others = list[JobId](), list[JobId]()
+    still: dict[str, Duration] = {}
+    for second in range(30 + PIPELINES * EVERY_S + 40):
+        if second < 20 + PIPELINES * EVERY_S and second % OTHERS_EVERY_S == 0:
+            a, b = rng.choice(CITIES), rng.choice(CITIES)
+            count = rng.randint(SHARDS // 2, SHARDS * 3 // 2)
+            work = Submit(source=a, sink=b, shards=count, estimate_s=SHARD_S)
+            others.append(submit_job(world, work))
+        if second >= 20 and second % EVERY_S == 0 and len(pipelines) < PIPELINES:
+            pipelines.append(_submit(world, rng.choice(CITIES), len(pipelines)))
+        for _ in range(SECOND // STEP_NS):
+            world.run_for(STEP_NS)
+            _watch(world, pipelines, still)
+    took, other = _took(world, pipelines), _took(world, others)
+    idle = sorted(still.get(name, 0) / SECOND for name in pipelines)
+    return {
+        "done": len(took),
+        "median_s": took[len(took) // 2],
+        "worst_s": took[-1],
+        "still_median_s": idle[len(idle) // 2],
+        "still_worst_s": idle[-1],
+        "stood_still": sum(one > PART_S for one in idle) / PIPELINES,
+        "others_median_s": other[len(other) // 2],
+    }
+
+
+def _submit(world: World, city: str, number: int) -> JobId:
+    """A model in parts, each with weights of its own."""
+    parts = [
+        random_stream(world.seed, "part", number, part).randbytes(8) * (PART_BYTES // 8)
+        for part in range(PARTS)
+    ]
+    first, *rest = [cid_of(part) for part in parts]
+    stages = [StageSpec(f"{i}", "onnx", cid, estimate_s=PART_S) for i, cid in enumerate(rest, 1)]
+    later = [ShardSpec(command=(f"{i}",), stage=i, takes=(i - 1,)) for i in range(1, PARTS)]
+    spec = JobSpec(
+        *("pipeline", "onnx", (ShardSpec(), *later)),
+        model=first,
+        estimate_s=PART_S,
+        stages=tuple(stages),
+    )
+    return world.submit(city, spec, parts)
+
+
+def _watch(world: World, pipelines: list[JobId], still: dict[str, Duration]) -> None:
+    """Add a step to each pipeline that has begun and not ended, and of which nothing runs."""
+    running = {
+        lease[0]
+        for host in world.hosts.values()
+        if host.node is not None
+        for lease, holding in host.node.scheduler.runner.view()
+        if holding.state == "running"
+    }
+    for name in pipelines:
+        view = world.job(name)
+        if name in running:
+            still.setdefault(name, 0)
+        elif name in still and view is not None and view.shards[-1].row.phase in WAITS:
+            still[name] += STEP_NS
+
+
+def _took(world: World, names: list[JobId]) -> list[float]:
+    """Seconds from submission to the end, the shortest first, of jobs that have ended."""
+    rows = [view.row for name in names if (view := world.job(name)) is not None]
+    return sorted((row.ended_at - row.submitted_at) / SECOND for row in rows if row.ended_at)

@@ -1,0 +1,66 @@
+"""Question: how long does a service over London stand still when its satellite leaves, or dies?
+
+Method: 66 satellites of an Iridium-like constellation, each with a daemon, and London, which keeps
+a service that takes a turn every 30 s. Each state is made from the one before, on the satellite
+that stays longest within 2,300 km. After half an hour who serves is lost without a word.
+
+Expectation: the successor has rehearsed, so a hand-over costs an offer and the fetch of the state:
+some light times, below 100 ms. A loss costs the lease, 6 s, and no state that was reached.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from meshd.core import BlobStored, ServiceWanted
+from meshd.jobs.services import Service
+from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec, ShardSpec
+from protocols.types import MILLISECOND, MINUTE, SECOND
+from sim.world import World
+
+SCENARIO = {
+    "constellation": "iridium",
+    "stations": ["London"],
+    "duration": "1h",
+    "sample_every": "10m",
+    "node": {"roster": "all"},
+    "expect": {
+        "hand_overs_min": 5,
+        "gap_max_ms_max": 100,
+        "gap_of_loss_s_max": 15,
+        "turns_min": 115,
+    },
+}
+
+
+def experiment(world: World) -> dict[str, float]:
+    world.run_for(10 * SECOND)
+    home = world.host("London")
+    model = home.blobs.put(b"what a turn runs")
+    region = PlacementSpec(region=RegionSpec(51.5, -0.1, 2_300.0))
+    turn = JobSpec("count", "onnx", (ShardSpec(),), model=model, placement=region)
+    world.inject(home, BlobStored(model, 16))
+    world.inject(home, ServiceWanted("count", msgspec.msgpack.encode(turn), 30 * SECOND))
+    world.run_for(30 * MINUTE)
+    while _service(world).row.job is None:  # in the middle of a turn
+        world.run_for(100 * MILLISECOND)
+    serving = _service(world).row.node
+    assert serving is not None
+    world.kill(world.name_of(serving))
+    world.run_for(29 * MINUTE)
+    service = _service(world)
+    planned = [one.gap_ns for one in service.tenures if one.why == "left"]
+    lost = [one.gap_ns for one in service.tenures if one.why not in ("left", "begun")]
+    return {
+        "turns": service.row.turn,
+        "hand_overs": len(planned),
+        "gap_median_ms": sorted(planned)[len(planned) // 2] / MILLISECOND,
+        "gap_max_ms": max(planned) / MILLISECOND,
+        "losses": len(lost),
+        "gap_of_loss_s": max(lost, default=0) / SECOND,
+    }
+
+
+def _service(world: World) -> Service:
+    (found,) = world.node("London").services.view()
+    return found
