@@ -16,7 +16,8 @@ class Watchdog:
     def has_stalled(self, progress: object, now: float) -> bool:
         """Whether `progress`, a count or any other sign of work, was the same for `stall_s`."""
         if progress != self._progress:
-            self._progress, self._moved_at = progress, now
+            self._progress = progress
+            self._moved_at = now
         return now - self._moved_at >= self._stall_s
 
     def is_report_due(self, now: float) -> bool:

@@ -18,7 +18,8 @@ def shortened(message: Any) -> Any:
     """What to encode for a message."""
     if not isinstance(message, LastFieldOptional):
         return message
-    items, tag = msgspec.structs.astuple(message), message.__struct_config__.tag
+    items = msgspec.structs.astuple(message)
+    tag = message.__struct_config__.tag
     for _ in range(message.optional_items):
         items = items[:-1] if items[-1] is None else items
     return items if tag is None else (tag, *items)

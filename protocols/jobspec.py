@@ -46,7 +46,8 @@ Parts: TypeAlias = dict[
 Accelerator: TypeAlias = Annotated[str, Meta(min_length=1, max_length=32, pattern=r"\A[a-z0-9]+\Z")]
 """An execution provider of onnxruntime, as "cuda" for CUDAExecutionProvider."""
 
-CPU, ANY_ACCELERATOR = "cpu", "any"
+CPU = "cpu"
+ANY_ACCELERATOR = "any"
 
 TOLERANCE_MAX = 0.1
 VERIFY = r"\A(none|dup|spot:(1|0?\.[0-9]{1,6})|vote:[3579])\Z"

@@ -21,7 +21,8 @@ SEATS_MAX = 256
 CONTEXT_MAX = 131_072
 BIASES_MAX = 4_096
 
-PULSE, PULSE_ANSWER = b"?", b"!"
+PULSE = b"?"
+PULSE_ANSWER = b"!"
 """Datagrams of the stream: signs of life."""
 
 ModelName: TypeAlias = Annotated[str, Meta(min_length=1, max_length=MODEL_NAME_MAX)]

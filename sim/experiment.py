@@ -72,7 +72,8 @@ UNLOGGED_ACTIONS = (Send, Ping, Submit)
 
 TimeCallback = Callable[[Instant], None]
 
-REPORT_NS, REPORTS = 20 * MILLISECOND, 100
+REPORT_NS = 20 * MILLISECOND
+REPORTS = 100
 """Time is told whenever it has grown by that much, or by a hundredth."""
 
 TimeSpan: TypeAlias = float | str
@@ -102,7 +103,8 @@ def run_experiment(
     `Violation` for a broken invariant.
     """
     if document.scenario.epoch_within:
-        document, setting = drawn_for(document, seed), None
+        document = drawn_for(document, seed)
+        setting = None
     scenario = document.scenario
     setting = setting or prepare(document)
     try:
@@ -158,7 +160,8 @@ async def _run_with_script(
 
 def _misspelt_member(path: Path, player: ScenarioRunner) -> str:
     """The message for the first name that a script reads and that is not there; else ""."""
-    use, mesh = script_use(path), player.mesh
+    use = script_use(path)
+    mesh = player.mesh
     if use.may_probe or (use.takes_world and not isinstance(mesh, NodeMesh)):
         return ""
     world = mesh.world if use.takes_world and isinstance(mesh, NodeMesh) else None

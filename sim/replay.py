@@ -129,7 +129,8 @@ class RecordedSigner:
 
     def mismatch(self) -> str:
         """What did not fit since `give`; "" when all did."""
-        odd, self.problem = self.problem, ""
+        odd = self.problem
+        self.problem = ""
         return odd or ("it leaves unsigned what was signed" if self._recorded else "")
 
 

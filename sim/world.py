@@ -176,7 +176,9 @@ class World(Simulator):
         self, name: str, site: str = "", work: WorkPolicy | None = None, speed: float = 1.0
     ) -> Host:
         """A host for one node; it does nothing before `start`. `site` is its place in the plan."""
-        index, me, scheme = len(self.hosts), node_id(self.seed, name), self.options.signatures
+        index = len(self.hosts)
+        me = node_id(self.seed, name)
+        scheme = self.options.signatures
         config = NodeConfig(
             me,
             name,
@@ -283,7 +285,8 @@ class World(Simulator):
 
     def connect(self, a: str, b: str, delay_ns: Duration = 5 * MILLISECOND) -> None:
         """Lay a cable between two nodes, and have the first keep a standing link to the second."""
-        near, far = self.hosts[a], self.hosts[b]
+        near = self.hosts[a]
+        far = self.hosts[b]
         self.medium.add_cable(near.index, far.index, delay_ns)
         self.inject(near, StandingLinkRequested(far.id, far.address))
 
@@ -320,7 +323,8 @@ class World(Simulator):
         durable: bool = False,
     ) -> PacketId:
         """Give a payload to a node to carry; `recorder.sent` has what became of it."""
-        host, to = self.hosts[source], self.hosts[destination]
+        host = self.hosts[source]
+        to = self.hosts[destination]
         packet = self.next_packet_id(source)
         offer = PayloadOffered(packet, to.id, port, payload, lifetime_ns, durable)
         sent = PacketOutcome(packet, source, destination, port, len(payload), self.now)
@@ -393,7 +397,8 @@ def post_letter(
     lifetime_ns: Duration = HOUR,
 ) -> PacketId:
     """Give a node a letter; `world.recorder.letters` has what became of it."""
-    host, to = world.hosts[source], world.hosts[destination]
+    host = world.hosts[source]
+    to = world.hosts[destination]
     letter = world.next_packet_id(source)
     world.recorder.letters[letter] = LetterOutcome(letter, source, destination, stream, world.now)
     world.inject(host, LetterPosted(letter, to.id, INBOX, body, lifetime_ns, stream))

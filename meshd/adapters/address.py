@@ -135,7 +135,8 @@ def _bad(text: str, why: str) -> InputError:
 
 
 def _to_base58(raw: bytes) -> str:
-    number, letters = int.from_bytes(raw, "big"), ""
+    number = int.from_bytes(raw, "big")
+    letters = ""
     while number:
         number, digit = divmod(number, 58)
         letters = _ALPHABET[digit] + letters

@@ -166,7 +166,8 @@ class BlobStore:
                 return cid
             if code := self._make_room(len(data)):
                 raise self._refusal(code, len(data))
-            self._unflushed[cid], self._blobs[cid] = data, _Blob(len(data))
+            self._unflushed[cid] = data
+            self._blobs[cid] = _Blob(len(data))
             self._bytes += len(data)
         return cid
 
@@ -178,7 +179,9 @@ class BlobStore:
         """Return once all blobs held so far are on disk. Raises StoreBlocked."""
         with self._flushing:
             with self._lock:
-                blobs, dropped, self._dropped = dict(self._unflushed), self._dropped, {}
+                blobs = dict(self._unflushed)
+                dropped = self._dropped
+                self._dropped = {}
             try:
                 if blobs or dropped:
                     self._small.commit(blobs, dropped)
@@ -465,7 +468,8 @@ class _Blob:
 
 def name_file(path: Path) -> tuple[Cid, int]:
     """The cid and size of a file, which is synced to disk; runs in any thread."""
-    hasher, size = cids.Hasher(), 0
+    hasher = cids.Hasher()
+    size = 0
     with path.open("rb") as file:
         while data := file.read(_READ_BYTES):
             hasher.update(data)

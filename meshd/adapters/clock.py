@@ -46,8 +46,10 @@ class MissionClock:
     ) -> None:
         if not (math.isfinite(speed) and speed > 0):
             raise InputError("bad-speed", f"the speed is {speed}; it must be more than 0")
-        self._monotonic_ns, self._time_ns = monotonic_ns, time_ns
-        self._last_monotonic, self._last_real = monotonic_ns(), time_ns()
+        self._monotonic_ns = monotonic_ns
+        self._time_ns = time_ns
+        self._last_monotonic = monotonic_ns()
+        self._last_real = time_ns()
         self.follows_utc = epoch is None and speed == 1
         anchor = self._last_real if anchor_real is None else anchor_real
         self.epoch: Instant = anchor if epoch is None else epoch
@@ -70,7 +72,8 @@ class MissionClock:
             utc = self._time_ns()
             if real - utc <= SLEW_MAX_NS:
                 real = max(utc, real - passed_ns // 2)
-            self._last_monotonic, self._last_real = monotonic, real
+            self._last_monotonic = monotonic
+            self._last_real = real
         return real
 
     def ahead_ns(self) -> Duration:

@@ -57,7 +57,8 @@ def _compile_in_children() -> None:
 @contextmanager
 def _progress(report: Callable[[str], None]) -> Iterator[None]:
     """Report the number of compiled kernels when it has grown, at most every REPORT_S."""
-    kernels, ended = all_kernels(), threading.Event()
+    kernels = all_kernels()
+    ended = threading.Event()
 
     def watch() -> None:
         reported = 0

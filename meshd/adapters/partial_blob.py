@@ -35,12 +35,14 @@ class PartialBlob:
     """The bytes held of one blob, hashed as far as they are contiguous. Not thread-safe."""
 
     def __init__(self, path: Path, size: int) -> None:
-        self.path, self.size = path, size
+        self.path = path
+        self.size = size
         self.open = True
         """Whether it is being fetched; otherwise it may be dropped when room is needed."""
         self._held: list[tuple[int, int]] = []
         """Half-open, sorted, disjoint intervals of bytes on disk."""
-        self._hasher, self._hashed = cids.Hasher(), 0
+        self._hasher = cids.Hasher()
+        self._hashed = 0
         self._unsynced = 0
         self._file = self._journal = -1
 
@@ -83,7 +85,8 @@ class PartialBlob:
             low, high = partial._held.pop()  # a write completes a blob: fetch the end again
             if high - low > _READ_BYTES:
                 partial._held.append((low, high - _READ_BYTES))
-            partial._hasher, partial._hashed = cids.Hasher(), 0
+            partial._hasher = cids.Hasher()
+            partial._hashed = 0
         return partial
 
     def _intact_runs(self, journal: bytes) -> Iterator[tuple[int, bytes]]:
@@ -187,4 +190,5 @@ class PartialBlob:
 def _write_all(descriptor: int, data: memoryview, offset: int) -> None:
     while data:
         count = os.pwrite(descriptor, data, offset)
-        data, offset = data[count:], offset + count
+        data = data[count:]
+        offset = offset + count

@@ -22,10 +22,12 @@ import msgspec
 
 from meshd.escaping import for_terminal, json_for_terminal
 
-QUIET_S, LOG_QUIET_S = 1.0, 3.0
+QUIET_S = 1.0
+LOG_QUIET_S = 3.0
 """Work that ends sooner shows no progress; in a file, a slow load of kernels is no news either."""
 
-REDRAW_S, LOG_EVERY_S = 0.2, 5.0
+REDRAW_S = 0.2
+LOG_EVERY_S = 5.0
 """Between two reports of progress: on a terminal, and in a file."""
 
 NO_PROGRESS_VARIABLE = "MESHD_NO_PROGRESS"
@@ -100,7 +102,9 @@ class ProgressLine:
 @contextmanager
 def working(task: str) -> Iterator[Callable[[float], None]]:
     """Shows a task and its time so far, from a thread. Yields a function for the share done."""
-    began, ended, done = time.monotonic(), threading.Event(), ""
+    began = time.monotonic()
+    ended = threading.Event()
+    done = ""
 
     def advance(share: float) -> None:
         nonlocal done

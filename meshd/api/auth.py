@@ -131,7 +131,8 @@ class Capability:
             builder = biscuits.AuthorizerBuilder(code, parameters)
             limits = builder.limits()
             limits.max_time = timedelta(seconds=TIME_MAX_NS / SECOND)
-            limits.max_facts, limits.max_iterations = FACTS_MAX, ITERATIONS_MAX
+            limits.max_facts = FACTS_MAX
+            limits.max_iterations = ITERATIONS_MAX
             builder.set_limits(limits)
             builder.build(self._token).authorize()
         except _FAULTS as error:
@@ -145,7 +146,8 @@ def _public(operator: NodeId) -> Any:
 
 def _checks(bounds: CapabilityBounds) -> tuple[str, dict[str, Any]]:
     """The bounds as checks; what is about jobs alone lets a put pass."""
-    code, parameters = "", dict[str, Any]()
+    code = ""
+    parameters = dict[str, Any]()
     if bounds.until is not None:
         code += "check if time($t), $t < {until};"
         parameters["until"] = _date(bounds.until)

@@ -63,7 +63,10 @@ class _Exchange:
         request: h11.Request,
         nursery: trio.Nursery,
     ) -> None:
-        self._http, self._stream, self._request, self._nursery = http, stream, request, nursery
+        self._http = http
+        self._stream = stream
+        self._request = request
+        self._nursery = nursery
         self._unsent = bytearray()
         self._writing = trio.Lock()
         self._is_flush_due = False
@@ -125,7 +128,9 @@ class _Exchange:
 
     async def _flush(self) -> None:
         async with self._writing:
-            data, self._unsent, self._is_flush_due = bytes(self._unsent), bytearray(), False
+            data = bytes(self._unsent)
+            self._unsent = bytearray()
+            self._is_flush_due = False
             if data:
                 with suppress(*_BROKEN):  # `_receive` reports it
                     await self._stream.send_all(data)

@@ -196,7 +196,8 @@ class Blobs:
         fetch.until = max(fetch.until, now + wanted.lifetime_ns)
         if wanted.source in (fetch.source, self._me):
             return []
-        fetch.source, fetch.paths_until = wanted.source, now
+        fetch.source = wanted.source
+        fetch.paths_until = now
         return [
             e for offset in sorted(fetch.asked) for e in self._request_again(fetch, offset, now)
         ]
@@ -356,7 +357,8 @@ class Blobs:
 
     def _on_push(self, event: PayloadArrived, chunk: Chunk, now: Instant) -> list[Effect]:
         """A small blob without a request: its source expects that this node will need it."""
-        cid, size = chunk.cid, chunk.size
+        cid = chunk.cid
+        size = chunk.size
         if cid in self.pins or size > PUSHED_BYTES_MAX or len(chunk.data) != size:
             return []
         if cid not in self._fetches:

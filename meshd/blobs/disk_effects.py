@@ -120,7 +120,8 @@ def _read_piece(read: ReadBlob, store: BlobPort) -> Event:
     missing = Missing(read.cid) if size is None or data is None else None
     message = missing or Chunk(read.cid, read.offset, size or 0, data or b"")
     payload = protocols.BLOB.encode(message)
-    where, lifetime = read.destination, read.lifetime_ns
+    where = read.destination
+    lifetime = read.lifetime_ns
     # A pushed blob must arrive before the control message that refers to it.
     priority = Priority.CONTROL if read.whole else Priority.BULK
     return PayloadOffered(

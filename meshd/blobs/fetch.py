@@ -105,14 +105,17 @@ class BlobFetch:
 
     def open(self, size: int | None, held: tuple[Interval, ...]) -> None:
         """Start with the ranges that are on disk already."""
-        self.opened, self.size = True, size
+        self.opened = True
+        self.size = size
         self.received_bytes = self.resumed = sum(high - low for low, high in held)
         self.gaps = MissingRanges(CHUNK_BYTES_MAX if size is None else size, held)
 
     def on_pushed(self, size: int, until: Instant) -> None:
         """The complete blob has come without a request; it will be on disk by `until`."""
         self.pushed = self.opened = True
-        self.size, self.gaps, self.writing = size, MissingRanges(0), {0: size}
+        self.size = size
+        self.gaps = MissingRanges(0)
+        self.writing = {0: size}
         self.until = max(self.until, until)
 
     def may_be_stale(self, code: str) -> bool:
@@ -178,7 +181,8 @@ class BlobFetch:
         """The source is in reach now, though the path was longer at the time of the request."""
         for piece in self.asked.values():
             if piece.lost:  # a lost request is no measure of the response time
-                piece.again_at, piece.tries = max(now, piece.asked_at + REQUEST_GAP_MIN_NS), 0
+                piece.again_at = max(now, piece.asked_at + REQUEST_GAP_MIN_NS)
+                piece.tries = 0
             piece.again_at = min(piece.again_at, self._due_at(trip_ns, now, piece.tries))
 
     def on_request_lost(self, packet: PacketId, now: Instant) -> None:

@@ -50,7 +50,8 @@ def disjoint_paths(router: Router, source: NodeId, me: NodeId, now: Instant) -> 
     found: list[DeadLinks] = [()]
     if best is None:
         return found
-    used, avoid = set(map(frozenset, pairwise(best.path))), found[0]
+    used = set(map(frozenset, pairwise(best.path)))
+    avoid = found[0]
     route: Prediction | None = best
     while route is not None and len(found) < PATHS_MAX and len(avoid) < DEAD_LINKS_MAX:
         shared = [link for link in pairwise(route.path) if frozenset(link) in used]

@@ -60,7 +60,8 @@ def put(
 
     Example: meshd blob put image.npy
     """
-    client, blobs = Client(home), BlobSet()
+    client = Client(home)
+    blobs = BlobSet()
     with _content(file) as content:
         is_large = content.size >= ASKED_FIRST_BYTES
         if is_large and content.size > (most := client.get("/v1/status")["blob_bytes_max"]):
@@ -83,7 +84,8 @@ def put(
 @contextmanager
 def _content(path: Path) -> Iterator[Content]:
     """A pipe goes through a temporary file. Raises InputError "unreadable-file"."""
-    is_stdin, path = str(path) == "-", path.expanduser()
+    is_stdin = str(path) == "-"
+    path = path.expanduser()
     if not is_stdin and path.is_file() and path.stat().st_size:
         yield Content.of(path)
         return
@@ -153,7 +155,9 @@ class BlobDownload:
     """A blob, or the parts of a large file in turn; with a source the daemon fetches each first."""
 
     def __init__(self, client: Client, source: str | None, progress: TransferProgress) -> None:
-        self._client, self._source, self._progress = client, source, progress
+        self._client = client
+        self._source = source
+        self._progress = progress
         self._began = time.monotonic()
         self._done = self._resumed = self._total = 0
 
@@ -170,7 +174,8 @@ class BlobDownload:
             if not parts:
                 yield from self._read(cid) if read else ()
                 return
-        self._done, self._total = 0, sum(part.size for part in parts)
+        self._done = 0
+        self._total = sum(part.size for part in parts)
         if target is not None:
             check_room(target, self._total)
         missing = prepare_blobs(self._client, dict(parts)) if self._source else []
@@ -195,7 +200,8 @@ class BlobDownload:
             yield
             return
         row: dict[str, Any] = {"event": "", "code": "", "come": 0}
-        done, resumed = self._done, self._resumed
+        done = self._done
+        resumed = self._resumed
         try:
             with closing(
                 self._client.lines_of(f"/v1/blobs/{cid}/fetch", node=self._source)

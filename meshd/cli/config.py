@@ -48,7 +48,8 @@ def show(home: Home = None, json: Json = False) -> None:
     Example: meshd config show
     """
     folder = home_folder(home)
-    config, sources = load_config(folder, {}), sources_of(folder, {})
+    config = load_config(folder, {})
+    sources = sources_of(folder, {})
     rows = [(key, getattr(config, key), source) for key, source in sources.items()]
     if json:
         print_json({key: {"value": value, "source": source} for key, value, source in rows})
@@ -69,7 +70,8 @@ def set_(
 
     Example: meshd config set slots 4
     """
-    folder, key = home_folder(home), key.replace("-", "_")
+    folder = home_folder(home)
+    key = key.replace("-", "_")
     check_key(key, "the command line")
     if key not in LISTS and len(values) > 1:
         raise InputError("bad-config", f"{key} takes one value; quote one that has blanks")
@@ -196,7 +198,8 @@ def _change(home: Path, changes: dict[str, Any], json: bool) -> None:
 
 def _write(home: Path, changes: Mapping[str, Any]) -> dict[str, Any]:
     """None removes a key. Returns what differed. Raises MeshError "unwritable-file"."""
-    before, path = read_settings(home), (home / FILE).resolve()
+    before = read_settings(home)
+    path = (home / FILE).resolve()
     changed = {key: value for key, value in changes.items() if before.get(key) != value}
     if not changed:
         return {}
@@ -206,7 +209,8 @@ def _write(home: Path, changes: Mapping[str, Any]) -> dict[str, Any]:
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
         path.touch(mode=0o600)
         os.close(os.open(path, os.O_WRONLY))  # fails where it is read-only
-        document, mode = tomlkit.loads(read_user_settings(path)), stat.S_IMODE(path.stat().st_mode)
+        document = tomlkit.loads(read_user_settings(path))
+        mode = stat.S_IMODE(path.stat().st_mode)
     except OSError as error:
         raise unwritable_error(path, error) from None
     for key, value in changed.items():

@@ -47,7 +47,8 @@ def dashboard(
     """
     from meshd.api.schema import DashboardAnswer
 
-    client, show = Client(home), partial(show_page, no_open=no_open, json=json)
+    client = Client(home)
+    show = partial(show_page, no_open=no_open, json=json)
     if close and client.remote:
         raise InputError("usage", "Ctrl-C ends the page of a daemon on another machine")
     try:

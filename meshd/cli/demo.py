@@ -77,7 +77,8 @@ def demo(
         raise InputError("usage", "--open shows the 72 daemons: leave out --region")
     if (serve or chat) and sum(map(bool, (serve, chat, region, keep, open_, homes, record))) > 1:
         raise InputError("usage", "--serve and --chat each go alone, or with --json")
-    started, keep = time.monotonic(), keep or open_
+    started = time.monotonic()
+    keep = keep or open_
 
     def report(line: str) -> None:
         print_status(f"{time.monotonic() - started:6.1f} s  {line}")
@@ -192,7 +193,8 @@ def broken_promises(facts: DemoFacts) -> list[str]:
 
 def summary(facts: DemoFacts) -> str:
     """The facts as a table."""
-    route, job = facts.route, facts.job
+    route = facts.route
+    job = facts.job
     energy = job.cost.energy_j
     return "\n".join(
         (

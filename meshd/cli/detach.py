@@ -75,7 +75,8 @@ class StartLog:
 
 def await_start(client: Client, child: int, log: StartLog) -> dict[str, Any]:
     """The identity of a child that is up. Raises MeshError "time-out", or exits as the child."""
-    watchdog, quiet = Watchdog(STALL_S, time.monotonic()), True
+    watchdog = Watchdog(STALL_S, time.monotonic())
+    quiet = True
     while True:
         ended, status = os.waitpid(child, os.WNOHANG)
         try:
@@ -87,7 +88,8 @@ def await_start(client: Client, child: int, log: StartLog) -> dict[str, Any]:
             raise typer.Exit(_report_failure(os.waitstatus_to_exitcode(status), log))
         if facts.get("pid") == child:
             return facts
-        used_s, now = processor_seconds(child), time.monotonic()
+        used_s = processor_seconds(child)
+        now = time.monotonic()
         if watchdog.has_stalled((used_s, len(log.lines)), now):
             message = f"the daemon did nothing for {STALL_S:g} s of its start; see {log.path}"
             raise MeshError("time-out", message)

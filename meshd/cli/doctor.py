@@ -24,7 +24,8 @@ from meshd.config import load_config
 from protocols.errors import MeshError
 
 FREE_BYTES_MIN = 256 << 20
-CLOCK_WARNING_S, CLOCK_FAILURE_S = 5.0, 60.0
+CLOCK_WARNING_S = 5.0
+CLOCK_FAILURE_S = 60.0
 """How far this clock may be from those of the neighbours."""
 
 FILES_MIN = 1_024
@@ -108,7 +109,8 @@ def _store(client: Client) -> Iterator[Finding]:
             result = str(connection.execute("PRAGMA quick_check").fetchone()[0])
             damaged = result != "ok"
     except sqlite3.Error as error:
-        result, damaged = str(error), not isinstance(error, sqlite3.OperationalError)
+        result = str(error)
+        damaged = not isinstance(error, sqlite3.OperationalError)
     if result == "ok":
         yield Finding("store", "ok", str(path))
     else:
@@ -158,7 +160,8 @@ def _daemon(client: Client) -> Iterator[Finding]:
     held = status["held_packets"]
     if held:
         yield Finding("custody", "ok", f"{held} packets wait for a contact or an acknowledgement")
-    used, most = status["blob_bytes"], status["blob_bytes_max"]
+    used = status["blob_bytes"]
+    most = status["blob_bytes_max"]
     if used > 0.9 * most:
         found = f"{used / 1e6:.0f} of {most / 1e6:.0f} MB of blobs"
         yield Finding("blobs", "warning", found, "raise --blobs-max-mb, or finish jobs")

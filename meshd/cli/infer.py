@@ -133,7 +133,8 @@ class _Tally:
 
 
 def _show(answers: Iterable[Answer], output: Path | None, json: bool, *, is_stream: bool) -> None:
-    tally, kept = _Tally(), list[dict[str, Any]]()
+    tally = _Tally()
+    kept = list[dict[str, Any]]()
     try:
         for answer in answers:
             if answer.error is not None and not is_stream:

@@ -52,7 +52,8 @@ def run(
     """
     from meshd.sky.timescale import parse_duration  # with numpy
 
-    client, seconds = Client(home), parse_duration(deadline) / SECOND
+    client = Client(home)
+    seconds = parse_duration(deadline) / SECOND
     is_own = command[0].startswith("./") and Path(command[0]).is_file()
     keys = {
         "command": command,

@@ -145,7 +145,8 @@ class OfflineContext:
 
     def geometry(self) -> LinkGeometrySource:
         """The positions at an instant, which explain why a link is missing; None for a plan."""
-        loaded, policy = self.loaded, self.policy
+        loaded = self.loaded
+        policy = self.policy
         if loaded is None or policy is None:
             return lambda at: None
         return lambda at: LinkGeometry.of(loaded.sky, policy, at)
@@ -153,12 +154,14 @@ class OfflineContext:
     def report_source(self, at: Instant, length: Duration) -> dict[str, Any]:
         """Print warnings about the source, and return what every answer says about it."""
         if self.imported is not None:
-            refused, age = self.imported.refused, None
+            refused = self.imported.refused
+            age = None
             warnings = [*describe_rejections(refused), *self.imported.doubts]
         else:
             assert self.loaded is not None
             loaded = self.loaded.during(at, at + length)
-            refused, warnings = loaded.refused, loaded.warnings(at)
+            refused = loaded.refused
+            warnings = loaded.warnings(at)
             age = ages(loaded.sky.during(at, at + 1).elements, at)
         for line in warnings:
             print_warning(line)
@@ -336,7 +339,8 @@ class TopologyReport:
 
     def answer(self, against: Path | None) -> dict[str, Any]:
         """Figures by name; with a saved plan or other elements, the contacts that differ."""
-        plan, structure = self.plan, self.structure
+        plan = self.plan
+        structure = self.structure
         answer: dict[str, Any] = {
             "from": format_time(plan.start),
             "until": format_time(plan.end),
@@ -404,7 +408,9 @@ def build_report(
     chosen = with_user_functions(chosen)
     loaded = source.load(chosen.get("rules", SKY_RULES))
     sky = loaded.sky.with_stations((*loaded.sky.stations, *load_stations(places)))
-    begin, policy, clock = _start(sky, start), policy_with(sky, chosen), MissionClock()
+    begin = _start(sky, start)
+    policy = policy_with(sky, chosen)
+    clock = MissionClock()
     plan = _build(sky, policy, begin, begin + links_span(duration))
     loaded = loaded.during(begin, plan.end)
     structure = structure_of(mean_elements(sky.during(begin, begin + 1).satellites, begin))

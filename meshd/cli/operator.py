@@ -109,7 +109,8 @@ def sign(
 
     node = parse_node_id(node)
     authority = CertificateAuthority.open(folder_of(operator))
-    begin, length = _instant(at) - EARLY_NS, round(days * 24 * HOUR)
+    begin = _instant(at) - EARLY_NS
+    length = round(days * 24 * HOUR)
     record, issued = authority.certify(NodeId(node), site, tuple(role or ()), begin, length)
     path = out or Path(f"{node}.cert")
     write_file(path, [certificate_text(record).encode()])

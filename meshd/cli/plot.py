@@ -84,7 +84,8 @@ _LOOK: Any = {
 
 
 def _draw(axes: Any, timeline: Timeline, best: Timeline | None) -> None:
-    plan, span_ns = timeline.plan, timeline.end - timeline.start
+    plan = timeline.plan
+    span_ns = timeline.end - timeline.start
     unit, name = _unit(span_ns)
     axes.grid(axis="y", linewidth=0.8)
     axes.set_axisbelow(True)
@@ -122,7 +123,8 @@ def _draw_several(axes: Any, curves: Sequence[Curve]) -> None:
     skies = list(dict.fromkeys(sky for sky, _, _ in curves))
     pair_count = len(curves) // len(skies)
     span_ns = max(timeline.end - timeline.start for _, timeline, _ in curves)
-    (unit, name), first = _unit(span_ns), curves[0][1]
+    (unit, name) = _unit(span_ns)
+    first = curves[0][1]
     for number, (sky, timeline, _) in enumerate(curves):
         words = [_pair(timeline)] * (pair_count > 1) + [sky] * (len(skies) > 1)
         is_grid = pair_count > 1 and len(skies) > 1

@@ -153,7 +153,8 @@ def run(
     work = {"kind": kind, "command": command or [], "estimate_s": estimate_s}
     if model is not None:
         work["model"] = str(model.absolute())
-    client, every_s = Client(home), parse_duration(every) / SECOND
+    client = Client(home)
+    every_s = parse_duration(every) / SECOND
     client.get("/v1/id")  # without a daemon this fails before any file is read
     spec = _turn(name, work, place, motion, client)
     answer = client.post("/v1/services", service=name, spec=spec, every_s=every_s)

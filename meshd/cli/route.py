@@ -165,7 +165,8 @@ def _offline_answers(pairs: list[tuple[str, str]], options: dict[str, Any]) -> l
     from meshd.routing.query import RouteQuery, samples_json
     from meshd.sky import parse_duration
 
-    asked, plot = {name: options[name] for name in QUERY}, options["plot"]
+    asked = {name: options[name] for name in QUERY}
+    plot = options["plot"]
     query = RouteQuery(
         **asked | {"timeline": asked["timeline"] or ("1h" if plot else None)}
     ).check()
@@ -383,7 +384,8 @@ def _timeline_summary(answer: dict[str, Any]) -> list[tuple[str, object]]:
         more = f" and {len(gaps) - 5} more times" if len(gaps) > 5 else ""
         rows.append(("no path", ", ".join(gaps[:5]) + more))
     if answer["great_circle_rtt_ms"] is not None:
-        light, fibre = format_ms(answer["great_circle_rtt_ms"]), format_ms(answer["fibre_rtt_ms"])
+        light = format_ms(answer["great_circle_rtt_ms"])
+        fibre = format_ms(answer["fibre_rtt_ms"])
         rows.append(("over ground", f"light {light}, fibre {fibre}, along the great circle"))
     if against := answer.get("against_best"):
         changes = f"{against['changes']} changes instead of {against['changes_best']}"

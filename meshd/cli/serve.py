@@ -89,7 +89,8 @@ def serve(
 
     Example: meshd serve digits.onnx --over London
     """
-    client, source = Client(home), Path(model).expanduser()
+    client = Client(home)
+    source = Path(model).expanduser()
     places = [place for place in over or () if place.lower() != EVERYWHERE]
     if (places and len(places) < len(over or ())) or (speed_km_h and not places):
         raise InputError("usage", "name places with --over, or none; a course needs its start")
@@ -167,7 +168,8 @@ def _wait_or_stop(client: Client, answer: dict[str, Any]) -> dict[str, Any]:
 
 def _wait_until_loaded(client: Client, answer: dict[str, Any]) -> dict[str, Any]:
     """With its spares, or until those fail."""
-    path, began = served_path(answer["name"]), time.monotonic()
+    path = served_path(answer["name"])
+    began = time.monotonic()
     with ProgressLine() as progress:
         while True:
             states = [row["state"] for row in answer["replicas"] if row["role"] != "leaving"]
@@ -183,7 +185,8 @@ def _wait_until_loaded(client: Client, answer: dict[str, Any]) -> dict[str, Any]
 
 
 def _report(client: Client, answer: dict[str, Any], json: bool) -> None:
-    name, is_chat = answer["name"], answer["kind"] == "chat"
+    name = answer["name"]
+    is_chat = answer["kind"] == "chat"
     endpoint = client.post("/v1/endpoint") if is_chat and not client.remote else {}
     if json:
         return print_json(answer | endpoint)

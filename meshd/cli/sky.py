@@ -260,7 +260,8 @@ def _planes(shells: list[dict[str, Any]]) -> str:
 
 
 def _range(values: list[float]) -> str:
-    low, high = min(values), max(values)
+    low = min(values)
+    high = max(values)
     return f"{low:g}" if low == high else f"{low:g}-{high:g}"
 
 

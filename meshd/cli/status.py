@@ -41,7 +41,8 @@ def status(home: Home = None, json: Json = False) -> None:
     if json:
         print_json(answer)
         return
-    plan, recording = answer["plan"], answer["recording"]
+    plan = answer["plan"]
+    recording = answer["recording"]
     jobs = ", ".join(f"{count} {state}" for state, count in answer["jobs"].items() if count)
     missing = f", {len(answer['links_missing'])} missing" if answer["links_missing"] else ""
     print_fields(

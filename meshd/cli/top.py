@@ -46,7 +46,8 @@ def top(
             lines = screen(now, before, shutil.get_terminal_size().lines)
             while show(lines, interval) != "q":
                 try:
-                    before, now = now, look()
+                    before = now
+                    now = look()
                     lines = screen(now, before, shutil.get_terminal_size().lines)
                 except MeshError as error:  # it may be restarting
                     lines = [f"meshd: {error.message}", "still trying; q ends"]
@@ -95,7 +96,8 @@ def _links(now: dict[str, Any], before: dict[str, Any]) -> list[str]:
     earlier = {(link["node"], link["since"]): link for link in before["peers"]}
 
     def traffic(link: dict[str, Any], way: str) -> str:
-        last, total = earlier.get((link["node"], link["since"])), format_bytes(link[way])
+        last = earlier.get((link["node"], link["since"]))
+        total = format_bytes(link[way])
         if last is None or seconds <= 0:
             return total
         return f"{total}, {format_bytes(round((link[way] - last[way]) / seconds))}/s"

@@ -60,7 +60,8 @@ def proxy(
 
 
 def _follow(home: Any, kind: str, query: Mapping[str, object], verbose: bool, json: bool) -> None:
-    client, measured = _owner(home), dict[str, dict[str, float]]()
+    client = _owner(home)
+    measured = dict[str, dict[str, float]]()
     with suppress(KeyboardInterrupt):
         for row in client.lines_of(f"/v1/tunnels/{kind}?{urlencode(query)}"):
             if row["event"] == "listening" and row["node"] is not None:
@@ -106,7 +107,8 @@ def _introduce(row: dict[str, Any]) -> None:
         others = f"; other hosts via {row['node_name']}" if row["node"] else ""
         print_line(f"socks5h://{row['address']} leads to NODE.mesh{others}")
     if row.get("software_ms", -1) >= 0:
-        light, software = row["predicted_rtt_ms"], row["software_ms"]
+        light = row["predicted_rtt_ms"]
+        software = row["software_ms"]
         print_status(f"  round trip: {light:.1f} ms predicted + {software:.1f} ms of software")
     elif "software_ms" in row:
         light = row["predicted_rtt_ms"]
@@ -132,7 +134,8 @@ def expose(
 
     Example: meshd expose 80 5201 5201/udp --to London
     """
-    client, path = _owner(home), "/v1/tunnels/exposed"
+    client = _owner(home)
+    path = "/v1/tunnels/exposed"
     if targets:
         rows = client.post(path, targets=targets, nodes=split_names(to), remove=remove)
     elif to or remove:

@@ -119,7 +119,8 @@ def _from_trio(
     """For another thread: each frame is awaited in trio, until they or the answers have ended."""
     import trio
 
-    source, got = aiter(frames), list[Any]()
+    source = aiter(frames)
+    got = list[Any]()
 
     async def take(scope: trio.CancelScope) -> None:
         with suppress(StopAsyncIteration):

@@ -72,7 +72,8 @@ class Client:
     def put_file(self, file: BinaryIO) -> dict[str, Any]:
         """The same for the rest of an open file; its cid and bytes. One too large is not sent."""
         if file.seekable():
-            begin, end = file.tell(), file.seek(0, os.SEEK_END)
+            begin = file.tell()
+            end = file.seek(0, os.SEEK_END)
             file.seek(begin)
             most = min(BLOB_BYTES_MAX, self.get("/v1/status")["blob_bytes_max"])
             if end - begin > most:
@@ -84,7 +85,8 @@ class Client:
 
     def outputs(self, job: str, *, partial: bool = False) -> list[dict[str, Any]]:
         """A row for each result of a job."""
-        path, query = job_path(job, "/result"), {"partial": "yes" if partial else None}
+        path = job_path(job, "/result")
+        query = {"partial": "yes" if partial else None}
         try:
             return list(self.get(path, query | {"data": "yes"}))
         except InputError:  # a daemon of release 0.1.0
@@ -215,7 +217,8 @@ class DuplexRequest:
     """One thread may write while another reads."""
 
     def __init__(self, channel: socket.socket, response: HTTPResponse) -> None:
-        self._channel, self._response = channel, response
+        self._channel = channel
+        self._response = response
 
     def write(self, data: bytes) -> bool:
         """Nothing ends the body. False if the daemon no longer reads: `read` says why."""
@@ -276,7 +279,9 @@ def served_path(model: str) -> str:
 def _refusal(response: HTTPResponse) -> MeshError:
     try:
         error = msgspec.json.decode(response.read())["error"]
-        code, message = str(error["code"]), str(error["message"])
+        code = str(error["code"])
+        message = str(error["message"])
     except (msgspec.DecodeError, KeyError, TypeError):
-        code, message = "bad-answer", f"the daemon answered {response.status} without a reason"
+        code = "bad-answer"
+        message = f"the daemon answered {response.status} without a reason"
     return _KINDS.get(response.status, MeshError)(code, message)

@@ -61,7 +61,9 @@ class FrameChannel:
     """A thread sends the frames; `answers` reads. `close` ends both, from any thread."""
 
     def __init__(self, client: Client, window: int, latest: bool) -> None:
-        self._client, self._window, self._latest = client, window, latest
+        self._client = client
+        self._window = window
+        self._latest = latest
         self._room = threading.Semaphore(window)
         self._sent: deque[tuple[int, float]] = deque()
         self._failure: Exception | None = None

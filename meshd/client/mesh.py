@@ -187,7 +187,8 @@ class Mesh:
         query = {"to": node, "port": port, "stream": stream, "lifetime_s": str(lifetime_s)}
         query["wait_s"] = str(RECEIPT_ASK_S if wait else 0.0)
         answer = self._client.post_bytes("/v1/letters", query, body)
-        refusal, ask_s = "", RECEIPT_ASK_S
+        refusal = ""
+        ask_s = RECEIPT_ASK_S
         while wait and answer["state"] == "sending":
             code = answer.get("refused")  # a daemon of 0.1.0 has none
             if code and refusal != (

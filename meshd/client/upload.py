@@ -41,7 +41,9 @@ def send_files(
     """Upload the large files of a job; returns its request, which has the small ones."""
     if job.blobs.size >= ASKED_FIRST_BYTES:
         _post_if_known(client, "/v1/jobs/check", spec=job.spec, id=id)
-    large, small, room = BlobSet(), [], INLINE_BYTES_MAX
+    large = BlobSet()
+    small = []
+    room = INLINE_BYTES_MAX
     for cid, content in job.blobs.blobs.items():
         if content.size <= min(room, PUSHED_BYTES_MAX):
             small.append(bytes(content))
@@ -56,7 +58,8 @@ def upload(client: Client, blobs: BlobSet, progress: Progress | None = None) -> 
     sizes = {cid: content.size for cid, content in blobs.blobs.items()}
     is_large = blobs.size >= ASKED_FIRST_BYTES
     missing = prepare_blobs(client, sizes) if is_large else list(sizes)
-    sent, total = 0, sum(sizes[cid] for cid in missing)
+    sent = 0
+    total = sum(sizes[cid] for cid in missing)
 
     def counted(content: Content) -> Iterator[bytes]:
         nonlocal sent

@@ -121,7 +121,8 @@ def _times(trajectory: Trajectory, margin: Margin) -> CoverageTimes:
 
 def region_centre(region: RegionSpec, instants: IntArray) -> FloatArray:
     """The inertial unit vector from the Earth's centre to that of a region, (..., 3)."""
-    ascension, declination = math.radians(region.longitude_deg), math.radians(region.latitude_deg)
+    ascension = math.radians(region.longitude_deg)
+    declination = math.radians(region.latitude_deg)
     if region.sky:
         level = math.cos(declination)
         across = (level * math.cos(ascension), level * math.sin(ascension), math.sin(declination))
@@ -131,7 +132,8 @@ def region_centre(region: RegionSpec, instants: IntArray) -> FloatArray:
     up = fixed / np.linalg.norm(fixed)
     x, y, z = np.moveaxis(_moved(region, up, ascension, instants), -1, 0)
     angle = gmst_rad(instants)
-    c, s = np.cos(angle), np.sin(angle)
+    c = np.cos(angle)
+    s = np.sin(angle)
     return np.stack([c * x - s * y, s * x + c * y, z], axis=-1)
 
 
@@ -205,7 +207,9 @@ def intervals_above_zero(trajectory: Trajectory, margin: Margin) -> Intervals:
         k, site = _peaks(sign * values)
         at, best = search.extreme(site, knots[k - 1], knots[k + 1], sign)
         hidden = best >= 0 if sign > 0 else best > 0
-        k, site, at = k[hidden], site[hidden], at[hidden]
+        k = k[hidden]
+        site = site[hidden]
+        at = at[hidden]
         rises = np.full(site.size, sign > 0)
         search.add_edge(site, knots[k - 1], at, rises)
         search.add_edge(site, at, knots[k + 1], ~rises)
@@ -217,7 +221,9 @@ def _peaks(values: FloatArray) -> tuple[IntArray, IntArray]:
 
     A parabola rises above its middle knot by an eighth of the larger step at most: twice that.
     """
-    here, before, after = values[1:-1], values[:-2], values[2:]
+    here = values[1:-1]
+    before = values[:-2]
+    after = values[2:]
     with np.errstate(invalid="ignore"):
         top = (here < 0) & (here >= before) & (here > after)
         top &= here + np.maximum(here - before, here - after) / 4 >= 0
@@ -243,9 +249,11 @@ class _EdgeSearch:
         """Where `sign` times the margin is greatest between two instants, by thirds."""
         for _ in range(_THIRDS if site.size else 0):
             third = (high - low) // 3
-            first, second = low + third, high - third
+            first = low + third
+            second = high - third
             left = sign * self._at(site, first) > sign * self._at(site, second)
-            low, high = np.where(left, low, first), np.where(left, second, high)
+            low = np.where(left, low, first)
+            high = np.where(left, second, high)
         at = (low + high) // 2
         return at, sign * self._at(site, at) if site.size else np.zeros(0)
 
@@ -254,8 +262,10 @@ class _EdgeSearch:
         while site.size and int((high - low).max()) > MILLISECOND:
             middle = (low + high) // 2
             after = (self._at(site, middle) >= 0) == rises
-            low, high = np.where(after, low, middle), np.where(after, middle, high)
-        up, down = -(-high // MILLISECOND), low // MILLISECOND
+            low = np.where(after, low, middle)
+            high = np.where(after, middle, high)
+        up = -(-high // MILLISECOND)
+        down = low // MILLISECOND
         self._edges.append((site, np.where(rises, up, down) * MILLISECOND, rises.astype(np.int64)))
 
     def intervals(self, inside: np.ndarray, knots: IntArray) -> Intervals:
@@ -266,6 +276,8 @@ class _EdgeSearch:
                 (sites, np.full(sites.size, knots[row]), np.full(sites.size, begins))
             )
         site, at, kind = (np.concatenate(column) for column in zip(*self._edges, strict=True))
-        up, down = kind == 1, kind == 0
-        first, last = np.lexsort((at[up], site[up])), np.lexsort((at[down], site[down]))
+        up = kind == 1
+        down = kind == 0
+        first = np.lexsort((at[up], site[up]))
+        last = np.lexsort((at[down], site[down]))
         return Intervals(site[up][first], at[up][first], at[down][last])

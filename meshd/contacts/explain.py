@@ -55,13 +55,15 @@ class LinkGeometry:
         return float(np.linalg.norm(self.positions[b] - self.positions[a]))
 
     def _why_no_radio(self, satellite: int, station: int) -> str | None:
-        limit_km, name = self.policy.ground_range_max_km, self.sky.names[station]
+        limit_km = self.policy.ground_range_max_km
+        name = self.sky.names[station]
         if limit_km is not None:
             range_km = self.range_km(satellite, station)
             if range_km > limit_km:
                 return f"out of range: {range_km:.1f} km from {name}, at most {limit_km:.1f}"
             return None
-        elevation, least = self.elevation_deg(satellite, station), self.policy.min_elevation_deg
+        elevation = self.elevation_deg(satellite, station)
+        least = self.policy.min_elevation_deg
         if elevation < 0:
             return f"{-elevation:.1f} degrees below the horizon of {name}"
         if elevation < least:
@@ -69,7 +71,8 @@ class LinkGeometry:
         return None
 
     def _why_no_laser(self, a: int, b: int) -> str | None:
-        policy, p = self.policy, self.positions[a]
+        policy = self.policy
+        p = self.positions[a]
         away = self.positions[b] - p
         range_km = float(np.linalg.norm(away))
         along = min(max(-float(p @ away) / range_km**2, 0.0), 1.0)
@@ -114,7 +117,8 @@ def why_ended(geometry: LinkGeometry, a: int, b: int) -> str | None:
 
     None where geometry allows it and the policy has fixed pairs.
     """
-    reason, policy = geometry.why_apart(a, b), geometry.policy
+    reason = geometry.why_apart(a, b)
+    policy = geometry.policy
     if reason is not None:
         return reason
     ground = "ground" in (geometry.sky.kinds[a], geometry.sky.kinds[b])

@@ -59,7 +59,8 @@ class VisibilityModel:
         changed = self._changed(pairs)
         if not changed.any():
             return visible_intervals(self.scene, self.limits, pairs)
-        rows, own_rows = np.flatnonzero(~changed), np.flatnonzero(changed)
+        rows = np.flatnonzero(~changed)
+        own_rows = np.flatnonzero(changed)
         unchanged = SitePairs(pairs.a[rows], pairs.b[rows], pairs.kind[rows])
         others = visible_intervals(self.scene, self.limits, unchanged)
         scene, own_pairs = self._scene_of(pairs, changed)
@@ -75,7 +76,8 @@ class VisibilityModel:
 
     def _scene_of(self, pairs: SitePairs, rows: BoolArray) -> tuple[Scene, SitePairs]:
         """The scene of these pairs' sites alone, and the pairs in its numbers."""
-        a, b = pairs.a[rows], pairs.b[rows]
+        a = pairs.a[rows]
+        b = pairs.b[rows]
         sites = np.unique(np.concatenate([a, b]))
         first = self.scene.positions.shape[1] - self.scene.zeniths.shape[1]
         stations = sites[sites >= first] - first
@@ -102,13 +104,15 @@ def visible_intervals(scene: Scene, limits: LinkConstraints, pairs: SitePairs) -
     rising = edges.rising != 0
     start = scene.first
     end = scene.first + scene.step_ns * (scene.positions.shape[0] - 1)
-    open_first, open_last = np.flatnonzero(edges.open_first), np.flatnonzero(edges.open_last)
+    open_first = np.flatnonzero(edges.open_first)
+    open_last = np.flatnonzero(edges.open_last)
     begin_pair = np.concatenate([open_first, edges.pair[rising]])
     begin = np.concatenate([np.full(open_first.size, start), _up(edges.high[rising])])
     finish_pair = np.concatenate([open_last, edges.pair[~rising]])
     finish = np.concatenate([np.full(open_last.size, end), _down(edges.low[~rising])])
     # Edges of one pair alternate, so the n-th begin belongs to the n-th finish.
-    by_begin, by_finish = np.lexsort((begin, begin_pair)), np.lexsort((finish, finish_pair))
+    by_begin = np.lexsort((begin, begin_pair))
+    by_finish = np.lexsort((finish, finish_pair))
     return without_empty(Intervals(begin_pair[by_begin], begin[by_begin], finish[by_finish]))
 
 
@@ -127,7 +131,8 @@ def visibility_model_of(sky: Sky, policy: LinkPolicy, trajectory: Trajectory) ->
     if policy.sun_exclusion_deg is not None:
         sun[:, 0] = sun_direction(knots)
     zeniths = np.ascontiguousarray(sky.zeniths(knots))
-    states, pace_km = trajectory.base_states(), trajectory.ground_steps_km()
+    states = trajectory.base_states()
+    pace_km = trajectory.ground_steps_km()
     scene = Scene(trajectory.first, trajectory.step_ns, *states, zeniths, sun, pace_km)
     return VisibilityModel(scene, constraints_of(policy), trajectory)
 
@@ -137,8 +142,10 @@ def constraints_of(policy: LinkPolicy) -> LinkConstraints:
 
     All are floats: for a whole number the kernels would be compiled anew.
     """
-    ground, laser = policy.ground_range_max_km, policy.isl_range_max_km
-    latitude, sun = policy.cross_plane_latitude_max_deg, policy.sun_exclusion_deg
+    ground = policy.ground_range_max_km
+    laser = policy.isl_range_max_km
+    latitude = policy.cross_plane_latitude_max_deg
+    sun = policy.sun_exclusion_deg
     slew = policy.slew_max_deg_s
     return LinkConstraints(
         grazing_radius_km=EARTH_RADIUS_KM + policy.grazing_altitude_km,

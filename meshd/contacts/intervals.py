@@ -79,7 +79,8 @@ def merge_adjacent(pieces: Intervals) -> Intervals:
 def clip(intervals: Intervals, window: tuple[Instant, Instant]) -> Intervals:
     """The parts of intervals that lie in a window."""
     pair, begin, finish = intervals
-    begin, finish = np.maximum(begin, window[0]), np.minimum(finish, window[1])
+    begin = np.maximum(begin, window[0])
+    finish = np.minimum(finish, window[1])
     return without_empty(Intervals(pair, begin, finish))
 
 
@@ -129,7 +130,8 @@ def overlapping_rows(
     for first in range(0, len(starts), 128):
         some = starts[first : first + 128]
         near = np.flatnonzero((intervals.begin < some[-1] + length) & (intervals.finish > some[0]))
-        begin, finish = intervals.begin[near], intervals.finish[near]
+        begin = intervals.begin[near]
+        finish = intervals.finish[near]
         yield from ((at, near[(begin < at + length) & (finish > at)]) for at in some)
 
 
@@ -145,7 +147,8 @@ def shrink_by_element_age(
     `epochs` has one instant a satellite; `span` is the time that was searched: its ends are no
     edges.
     """
-    a, b = pairs.a[visible.pair], pairs.b[visible.pair]
+    a = pairs.a[visible.pair]
+    b = pairs.b[visible.pair]
     ground = pairs.kind[visible.pair] == GROUND
     rate = np.where(ground, GROUND_MARGIN_NS_PER_DAY, LASER_MARGIN_NS_PER_DAY)
     other = np.where(ground, a, b)

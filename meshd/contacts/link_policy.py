@@ -26,7 +26,8 @@ Ground: TypeAlias = Literal["all", "highest", "longest"]
 
 BUILT_IN_ROUTING = "delay"
 
-STEP_MIN_NS, STEP_MAX_NS = 100 * MILLISECOND, 24 * HOUR
+STEP_MIN_NS = 100 * MILLISECOND
+STEP_MAX_NS = 24 * HOUR
 
 FITTED_MAX = 120_000
 """Up to so many satellites several shells are linked by default: it takes half a minute."""

@@ -108,7 +108,8 @@ class ContactPlan:
         contacts = self._by_site.get(site)
         if contacts is None:
             rows = self._rows.of(site)
-            a, b = self.a[rows], self.b[rows]
+            a = self.a[rows]
+            b = self.b[rows]
             columns = (np.where(a == site, b, a), self.begin[rows], self.finish[rows])
             values = zip(*(c.tolist() for c in (*columns, self.rate_bps[rows])), strict=True)
             contacts = self._by_site[site] = tuple(Contact(*row) for row in values)
@@ -164,7 +165,8 @@ class ContactPlan:
         for site, (name, kind) in enumerate(zip(self.names, self.kinds, strict=True)):
             graph.add_node(name, kind=kind, site=site)
         for row in self.open_rows(at).tolist():
-            a, b = int(self.a[row]), int(self.b[row])
+            a = int(self.a[row])
+            b = int(self.b[row])
             rate = float(self.rate_bps[row])
             graph.add_edge(
                 self.names[a], self.names[b], delay_ns=self.light_time_ns(a, b, at), rate_bps=rate
@@ -223,7 +225,8 @@ def assemble(
 ) -> ContactPlan:
     """A plan of these contacts, sorted and indexed; a plan `like` it lends its index of names."""
     order = np.lexsort((columns.b, columns.a, columns.begin))
-    a, b = columns.a[order].astype(np.int32), columns.b[order].astype(np.int32)
+    a = columns.a[order].astype(np.int32)
+    b = columns.b[order].astype(np.int32)
     names = header.names
     return ContactPlan(
         *header,
@@ -250,7 +253,8 @@ def plan_with_rows(plan: ContactPlan, rows: IntArray) -> ContactPlan:
     header = PlanHeader(
         plan.sky_digest, plan.policy_code, plan.digest, plan.names, plan.kinds, plan.start, plan.end
     )
-    a, b = plan.a[rows].astype(np.int64), plan.b[rows].astype(np.int64)
+    a = plan.a[rows].astype(np.int64)
+    b = plan.b[rows].astype(np.int64)
     columns = ContactColumns(a, b, plan.begin[rows], plan.finish[rows], plan.rate_bps[rows])
     rest = assemble(header, columns, plan.trajectory, plan.light_time_ns, plan.sites_failed, plan)
     return replace(rest, routing=plan.routing)
@@ -264,7 +268,8 @@ def plan_digest(sky_digest: str, policy_code: str, start: Instant, end: Instant)
 def _rows_of(a: np.ndarray, b: np.ndarray, sites: int) -> _Rows:
     """Rows of the columns by site. Sorted by (begin, a, b), a site's are so by (begin, peer)."""
     count = np.arange(a.size)
-    site, row = np.concatenate([a, b]), np.concatenate([count, count])
+    site = np.concatenate([a, b])
+    row = np.concatenate([count, count])
     order = np.lexsort((row, site))
     first = np.searchsorted(site[order], np.arange(sites + 1))
     return _Rows(first, row[order])

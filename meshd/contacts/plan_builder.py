@@ -81,7 +81,8 @@ def build_plan(
         raise InputError(
             "bad-policy", "listed needs a sky that comes with its links; this has none"
         )
-    sky, last = sky.during(start, end), None
+    sky = sky.during(start, end)
+    last = None
     if known is not None and (known.sky_digest, known.policy_code) == (sky.digest, policy.code):
         last = _builder_of(known)
     _, before, after = _reach(policy)
@@ -186,7 +187,8 @@ class PlanBuilder:
             return grid_pairs(self.sky.shells)
         if self.policy.isl == "listed" and self.sky.wiring is not None:
             return listed_pairs(self.sky.wiring.pairs)
-        pair, n = self.selected.pair, self.sky.n_satellites
+        pair = self.selected.pair
+        n = self.sky.n_satellites
         keys = pair[np.diff(pair, prepend=-1) != 0]
         return LaserPairs(keys // n, keys % n, np.ones(keys.size, dtype=bool))
 
@@ -248,7 +250,8 @@ class PlanBuilder:
         like: ContactPlan | None = None,
     ) -> ContactPlan:
         """The plan of these contacts, with this builder in its cache."""
-        sky, policy = self.sky, self.policy
+        sky = self.sky
+        policy = self.policy
         columns = ContactColumns(*(np.concatenate(column) for column in zip(*parts, strict=True)))
         if columns.a.size > CONTACTS_MAX:
             raise InputError(
@@ -267,9 +270,11 @@ def _reach(policy: LinkPolicy) -> tuple[Duration, Duration, Duration]:
     geometry is needed before and after the window."""
     doubt = AGE_MARGIN_MAX_NS if policy.age_margin else 0
     lead = policy.acquisition_ns + doubt
-    before, after = max(lead, lead_ns(policy)), max(doubt, lead_ns(policy))
+    before = max(lead, lead_ns(policy))
+    after = max(doubt, lead_ns(policy))
     if policy.isl in SELECTING:
-        before, after = max(before, lead + STAY_NS), max(after, STAY_NS)
+        before = max(before, lead + STAY_NS)
+        after = max(after, STAY_NS)
     return lead, before, after
 
 

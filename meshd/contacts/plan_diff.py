@@ -36,9 +36,12 @@ def diff_plans(old: ContactPlan, new: ContactPlan) -> PlanDiff:
     window = (max(old.start, new.start), min(old.end, new.end))
     if window[0] >= window[1]:
         raise InputError("bad-window", "these two plans look at different times")
-    before, after = _rows(old, window), _rows(new, window)
-    gone, fresh = sorted(before - after), sorted(after - before)
-    old_by_pair, new_by_pair = _by_pair(gone), _by_pair(fresh)
+    before = _rows(old, window)
+    after = _rows(new, window)
+    gone = sorted(before - after)
+    fresh = sorted(after - before)
+    old_by_pair = _by_pair(gone)
+    new_by_pair = _by_pair(fresh)
     moved = [
         min(max(abs(row[0] - other[0]), abs(row[3] - other[3])) for other in others)
         for row in fresh
@@ -65,7 +68,8 @@ def _overlapping(row: Row, others: dict[tuple[str, str], list[Row]]) -> list[Row
 def _rows(plan: ContactPlan, window: tuple[Instant, Instant]) -> set[Row]:
     rows = set()
     for a, b, begin, finish, _ in plan.all_contacts():
-        begin, finish = max(begin, window[0]), min(finish, window[1])
+        begin = max(begin, window[0])
+        finish = min(finish, window[1])
         if begin < finish:
             low, high = sorted((plan.names[a], plan.names[b]))
             rows.add((begin, low, high, finish))

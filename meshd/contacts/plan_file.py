@@ -97,7 +97,8 @@ def decode_plan(data: bytes, sky: Sky) -> ContactPlan:
 
 def _read(data: bytes) -> tuple[_Head, bytes]:
     begin = len(MAGIC) + _SHA256_BYTES
-    checksum, body = data[len(MAGIC) : begin], data[begin:]
+    checksum = data[len(MAGIC) : begin]
+    body = data[begin:]
     if not data.startswith(MAGIC) or len(body) < 4:
         raise InputError("bad-plan", "this is no contact plan of meshd")
     if hashlib.sha256(body).digest() != checksum:

@@ -18,9 +18,12 @@ from meshd.sky.mean import MeanElements
 
 INCLINATION_GAP = math.radians(0.02)
 NODE_GAP = math.radians(0.9)
-ALTITUDE_GAP_KM, CROWD_KM, CROWD = 6.0, 1.5, 8
+ALTITUDE_GAP_KM = 6.0
+CROWD_KM = 1.5
+CROWD = 8
 PLANE_MEMBERS_MIN = 3
-_ALTITUDE_MIN_KM, _ECCENTRICITY_MAX = 200.0, 0.005
+_ALTITUDE_MIN_KM = 200.0
+_ECCENTRICITY_MAX = 0.005
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +57,8 @@ class CatalogStructure:
 def structure_of(mean: MeanElements) -> CatalogStructure:
     """The shells and planes of a catalogue, in order of inclination, then altitude."""
     count = mean.altitude_km.size
-    shell, plane = np.full(count, -1), np.full(count, -1)
+    shell = np.full(count, -1)
+    plane = np.full(count, -1)
     shells: list[FittedShell] = []
     planes = 0
     with np.errstate(invalid="ignore"):
@@ -90,7 +94,8 @@ def _around(members: IntArray, angles: FloatArray) -> list[IntArray]:
     order = members[np.argsort(angles[members], kind="stable")]
     gaps = np.diff(angles[order], append=angles[order[0]] + 2 * math.pi)
     widest = int(np.argmax(gaps)) + 1
-    order, gaps = np.roll(order, -widest), np.roll(gaps, -widest)
+    order = np.roll(order, -widest)
+    gaps = np.roll(gaps, -widest)
     return np.split(order, np.flatnonzero(gaps[:-1] > NODE_GAP) + 1)
 
 

@@ -44,7 +44,8 @@ def topology_metrics(plan: ContactPlan, satellites: int) -> TopologyMetrics:
 
 def _acquisitions(plan: ContactPlan, laser: BoolArray) -> int:
     pair = plan.a[laser].astype(np.int64) * plan.n_sites + plan.b[laser]
-    begin, finish = plan.begin[laser], plan.finish[laser]
+    begin = plan.begin[laser]
+    finish = plan.finish[laser]
     order = np.lexsort((begin, pair))
     links = Intervals(pair[order], begin[order], finish[order])
     return int(((links.begin > plan.start) & ~is_resumed(links)).sum())

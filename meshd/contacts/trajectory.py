@@ -91,9 +91,11 @@ class Trajectory:
         """Positions and velocities of all sites at one knot, (n, 3)."""
         positions, velocities = (base[k] for base in self._states.base)
         if self.moved:
-            positions, velocities = positions.copy(), velocities.copy()
+            positions = positions.copy()
+            velocities = velocities.copy()
         for site, (own_positions, own_velocities) in self.moved.items():
-            positions[site], velocities[site] = own_positions[k], own_velocities[k]
+            positions[site] = own_positions[k]
+            velocities[site] = own_velocities[k]
         return positions, velocities
 
     @property
@@ -139,7 +141,9 @@ class Trajectory:
         """
         x, y, z = self.position_km(a, at)
         p, q, r = self.position_km(b, at)
-        dx, dy, dz = p - x, q - y, r - z
+        dx = p - x
+        dy = q - y
+        dz = r - z
         return light_time(math.sqrt(dx * dx + dy * dy + dz * dz))
 
     def positions_km(self, at: Instant) -> FloatArray:

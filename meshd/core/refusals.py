@@ -39,7 +39,8 @@ class Refusals:
     def on_note(self, note: Note, now: Instant) -> None:
         if note.code not in CODES or "node" not in note.fields:
             return
-        author, reason = NodeId(str(note.fields["node"])), str(note.fields.get("message", ""))
+        author = NodeId(str(note.fields["node"]))
+        reason = str(note.fields.get("message", ""))
         before = self.by_author.pop(author, None)
         messages = before.messages + 1 if before else 1
         self.by_author[author] = RefusalCount(messages, note.code, reason, now)

@@ -55,7 +55,8 @@ class StatementEntry(msgspec.Struct, frozen=True):
         The higher sequence number does. Of one number, which no honest author uses twice, the later
         issue, so that all nodes that receive both keep the same.
         """
-        ours, theirs = self.statement, known.statement
+        ours = self.statement
+        theirs = known.statement
         if ours.sequence != theirs.sequence or self.record == known.record:
             return ours.sequence > theirs.sequence
         return (ours.issued_at, self.record.statement) > (theirs.issued_at, known.record.statement)
@@ -148,7 +149,8 @@ def roster_of(records: Iterable[Record], verifier: Verifier) -> Roster:
     members: dict[NodeId, Member] = {}
     beacons: dict[NodeId, tuple[Beacon, Instant]] = {}
     for entry in entries.values():
-        author, issued_at = entry.statement.author, entry.statement.issued_at
+        author = entry.statement.author
+        issued_at = entry.statement.issued_at
         match entry.statement.body:
             case Presence() as presence:
                 members[author] = Member(author, presence, issued_at)

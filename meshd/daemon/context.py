@@ -64,8 +64,10 @@ class DaemonContext:
 
     def light_ns(self, peer: NodeId, *, inbound: bool = False) -> Duration | None:
         """The light time of the contact that is open with a neighbour; None outside any."""
-        router, now = self.node.router, self.clock.now()
-        here, there = router.site(self.me), router.site(peer)
+        router = self.node.router
+        now = self.clock.now()
+        here = router.site(self.me)
+        there = router.site(peer)
         if router.plan is None or here is None or there is None:
             return None
         if router.contact_end(peer, now) is None:

@@ -121,7 +121,8 @@ class DaemonEnvironment:
         """What runs its shards, and posts how they ended: worker processes, whose outputs are
         changed where its configuration asks for upsets.
         """
-        config, injector = daemon.config, None
+        config = daemon.config
+        injector = None
         if config.upsets:
             rng = Random(f"upsets/{self.seed(daemon)}")
             where = partial(upset_strength, daemon.node.router, daemon.site, self.clock)
@@ -194,7 +195,8 @@ class Daemon:
 
     def _assemble(self) -> None:
         """Everything but the links, none of it running yet."""
-        shared, config = self.shared, self.config
+        shared = self.shared
+        config = self.config
         check_store_exists(self.home)
         self.identity = shared.identity(self)
         rules_since = restore_since(self.home) if shared.standalone else 0
@@ -202,13 +204,16 @@ class Daemon:
             self.plan_source.updates.rules_since = rules_since
             self.plan_source.updates.take(read_updates(self.home))
         self.started_at = shared.clock.now()
-        node_config, seed = self._node_config(), shared.seed(self)
+        node_config = self._node_config()
+        seed = shared.seed(self)
         self.store = Store(self.home / STORE)
-        blobs, limit = self.home / "blobs", (config.blobs_max_mb or 0) * MEGABYTE
+        blobs = self.home / "blobs"
+        limit = (config.blobs_max_mb or 0) * MEGABYTE
         self.blobs = BlobStore(blobs, limit or blobs_share_bytes(blobs))
         self.recorder = self._make_recorder(node_config, seed)
         journal = self.recorder.journal if self.recorder is not None else None
-        signer, authenticator = self.identity.sign, PairwiseMac(self.identity).authenticate
+        signer = self.identity.sign
+        authenticator = PairwiseMac(self.identity).authenticate
         if journal is not None:
             signer = journal.record_proofs(signer)
             authenticator = journal.record_proofs(authenticator)
@@ -240,7 +245,9 @@ class Daemon:
 
     def _node_config(self) -> NodeConfig:
         """Raises MeshError where other nodes would not believe this one."""
-        config, me, clock = self.config, self.identity.node_id, self.shared.clock
+        config = self.config
+        me = self.identity.node_id
+        clock = self.shared.clock
         trust = read_trust_policy(config, self.home)
         check_policy(trust, me, self.site, self.shared.verifier.verify, self.started_at)
         check_satellite_owners(trust, self.plan_source)

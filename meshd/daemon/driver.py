@@ -96,7 +96,8 @@ Observed: TypeAlias = LinkUp | LinkDown | PlanLoaded | BlobStored
 WorkStep: TypeAlias = ReportJob | RunShard | StopShard | ShardFinished
 
 Notification: TypeAlias = Reported | Observed
-_REPORTED, _OBSERVED = get_args(Reported), get_args(Observed)
+_REPORTED = get_args(Reported)
+_OBSERVED = get_args(Observed)
 
 
 @dataclass(frozen=True, slots=True)
@@ -223,7 +224,8 @@ class Driver:
 
         With a `topic` (a port, a letter or a job) it costs nothing while others are reported.
         """
-        subscription, others = Subscription(wanted), self._subscriptions.setdefault(topic, {})
+        subscription = Subscription(wanted)
+        others = self._subscriptions.setdefault(topic, {})
         others[subscription] = None
         try:
             yield subscription
@@ -346,7 +348,8 @@ class Driver:
         self._on_store_changed(None)
 
     def _on_store_changed(self, blocked: StoreBlocked | None) -> None:
-        before, self.store_blocked = self.store_blocked, blocked
+        before = self.store_blocked
+        self.store_blocked = blocked
         if blocked is not None and (before is None or before.code != blocked.code):
             self.post(StoreChanged(blocked.code))
             self.report(Note(blocked.code, {"message": blocked.message}))
@@ -356,7 +359,9 @@ class Driver:
 
     async def _commit_waiting(self, commit: Callable[[list[Row]], Awaitable[None]]) -> None:
         size = self._uncommitted_bytes
-        waiting, self._uncommitted, self._to_commit = self._uncommitted, [], trio.Event()
+        waiting = self._uncommitted
+        self._uncommitted = []
+        self._to_commit = trio.Event()
         commits = [split_commit(effects) for effects in waiting]
         await commit([row for rows, _ in commits for row in rows])
         self._uncommitted_bytes -= size
@@ -370,7 +375,9 @@ class Driver:
         """Read, write and hash blobs in a thread, as much at a time as has gathered meanwhile."""
         while True:
             await self._disk_news.wait()
-            effects, self._for_disk, self._disk_news = self._for_disk, [], trio.Event()
+            effects = self._for_disk
+            self._for_disk = []
+            self._disk_news = trio.Event()
             for event in await trio.to_thread.run_sync(
                 perform_disk_effects, effects, self.ports.blobs
             ):

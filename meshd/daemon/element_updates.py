@@ -58,7 +58,8 @@ class ElementUpdater:
     """Takes what `meshd elements` gives to one daemon, and what gossip brings it."""
 
     def __init__(self, context: DaemonContext) -> None:
-        self._context, self._clock = context, context.clock
+        self._context = context
+        self._clock = context.clock
         self._taking = trio.Lock()
         """One update at a time: each builds on the last."""
         self._received: list[ElementsReceived] = []
@@ -77,7 +78,9 @@ class ElementUpdater:
         while True:
             await self._news.wait()
             await trio.sleep(GATHER_S)
-            received, self._received, self._news = self._received, [], trio.Event()
+            received = self._received
+            self._received = []
+            self._news = trio.Event()
             for at in sorted({each.orbit.at for each in received}):
                 of_then = [each for each in received if each.orbit.at == at]
                 update = ElementUpdate(
@@ -94,7 +97,8 @@ class ElementUpdater:
 
     def status(self) -> ElementsStatus:
         """The sky of now, and what waits for its time."""
-        source, now = self._plan_source(), self._clock.now()
+        source = self._plan_source()
+        now = self._clock.now()
         pending = ElementSchedule(source.sky, source.updates.updates).pending(now)
         return ElementsStatus(
             at=format_time(now),
@@ -122,7 +126,8 @@ class ElementUpdater:
         Raises what `ElementSchedule.accept` and `sky_from_documents` raise; MeshError
         "unwritable-file".
         """
-        source, now = self._plan_source(), self._clock.now()
+        source = self._plan_source()
+        now = self._clock.now()
         at = parse_time(request.at, now)
         check_time(at, now)
         elements, refused = await _read(request.documents)
@@ -137,7 +142,8 @@ class ElementUpdater:
 
         Raises MeshError with the code by which others would refuse the first of them.
         """
-        node, now = self._context.node, self._clock.now()
+        node = self._context.node
+        now = self._clock.now()
         at = parse_time(request.at, now)
         elements, refused = await _read(request.documents)
         self._plan_source()
@@ -158,7 +164,8 @@ class ElementUpdater:
         self, update: ElementUpdate, *, by_name: bool = True
     ) -> tuple[RejectedEntry, ...]:
         """Have them on disk, then in the sky; those that are of no use. InputError if all are."""
-        source, now = self._plan_source(), self._clock.now()
+        source = self._plan_source()
+        now = self._clock.now()
         async with self._taking:
             sky = await trio.to_thread.run_sync(source.filed_sky, update.at)
             before = ElementSchedule(sky, source.updates.updates)

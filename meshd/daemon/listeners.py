@@ -25,7 +25,9 @@ class Listeners:
     """One for each address of the settings. Without `survey` they are taken as they stand."""
 
     def __init__(self, home: Path, config: Config, me: NodeId) -> None:
-        self._home, self._config, self._me = home, config, me
+        self._home = home
+        self._config = config
+        self._me = me
         self._asked = [split_address(address)[1] for address in config.listen]
         self._hosts = [host_and_port(address)[0] for address in self._asked]
         """The IP address that each stands for now."""
@@ -71,7 +73,8 @@ class Listeners:
 
     async def follow(self, links: Libp2pLinks) -> bool:
         """Survey, and listen where the machine is now; whether anything has changed."""
-        changed, wanted = await self.survey(), self._at_ports_of(self._bound)
+        changed = await self.survey()
+        wanted = self._at_ports_of(self._bound)
         if list(wanted) == self._bound:
             return changed
         try:
@@ -88,10 +91,13 @@ class Listeners:
 
     def _locate(self, interfaces: dict[str, str]) -> tuple[list[str], list[Problem]]:
         """The home remembers the interface of each address, for a start on another network."""
-        path, known = self._home / INTERFACE_FILE, dict[str, str]()
+        path = self._home / INTERFACE_FILE
+        known = dict[str, str]()
         with suppress(OSError, msgspec.DecodeError):
             known = msgspec.json.decode(path.read_bytes(), type=dict[str, str])
-        hosts, problems, seen = [], [], dict(known)
+        hosts = []
+        problems = []
+        seen = dict(known)
         for address in self._asked:
             host = own_ip(address)
             if host is None:

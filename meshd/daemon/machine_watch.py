@@ -27,7 +27,9 @@ async def watch_clock(context: DaemonContext) -> None:
 
     Raises ClockSetBack.
     """
-    clock, driver, reported = context.clock, context.driver, set[LinkId]()
+    clock = context.clock
+    driver = context.driver
+    reported = set[LinkId]()
     offset_ns = _utc_offset_ns(context)
     while True:
         await trio.sleep(LOOK_S)

@@ -33,7 +33,8 @@ def published_models(context: DaemonContext) -> list[PublishedModel]:
 
 def find_model(context: DaemonContext, text: str) -> PublishedModel:
     """Whatever its case, and with or without its owner at the hub. NotFound "unknown-model"."""
-    models, wanted = published_models(context), text.rpartition("/")[2].lower()
+    models = published_models(context)
+    wanted = text.rpartition("/")[2].lower()
     matches = [each for each in models if wanted.removesuffix(".onnx") == each.name.lower()]
     matches = [each for each in models if wanted == each.name.lower()] or matches
     if not matches:

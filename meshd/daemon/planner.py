@@ -25,7 +25,8 @@ from meshd.sky.sources import LoadedSky, sky_from_constellation
 from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, Instant
 
-WINDOW_NS, WINDOW_SMALL_NS = 40 * MINUTE, 4 * HOUR
+WINDOW_NS = 40 * MINUTE
+WINDOW_SMALL_NS = 4 * HOUR
 """A plan reaches this far from the start of its tick; half way through the next takes over."""
 
 SMALL = 2_000
@@ -78,7 +79,8 @@ class PendingUpdates:
         past = max((u.at for u in self.updates if u.at <= at), default=None)
         if len(self._skies) > SKIES_MAX:
             self._skies = {}
-        key, skies = (first.digest, past, at // TICK_NS if first.history else 0), self._skies
+        key = (first.digest, past, at // TICK_NS if first.history else 0)
+        skies = self._skies
         if key not in skies:
             skies[key] = ElementSchedule(_of_tick(first, at), self.updates).sky_at(at)
         return skies[key]
@@ -194,9 +196,11 @@ class ContactPlanner:
             yield plan
             end = plan.start + (plan.end - plan.start) // 2
             while clock.now() < end:
-                news, now = source.updates.news, clock.now()
+                news = source.updates.news
+                now = clock.now()
                 if await self._is_old(plan, source, now):  # what all others plan by came late
-                    plan, since = await self.changed(plan, source, now), now
+                    plan = await self.changed(plan, source, now)
+                    since = now
                     yield plan
                     continue
                 change = source.next_change(since)
@@ -206,7 +210,8 @@ class ContactPlanner:
                 changed = await self.changed(plan, source, change)
                 await _until(clock, change, news)
                 if clock.now() >= change:
-                    plan, since = changed, change
+                    plan = changed
+                    since = change
                     yield plan
 
     async def _is_old(self, plan: ContactPlan, source: PlanSource, now: Instant) -> bool:
@@ -252,7 +257,8 @@ class ContactPlanner:
 def _renewed(plan: ContactPlan, sky: Sky, policy: LinkPolicy) -> ContactPlan:
     """The plan mended where few elements are others, else built anew: the same either way."""
     alike = (plan.names, plan.policy_code) == (sky.names, policy.code)
-    before, after = _elements(plan) if alike else None, sky.elements
+    before = _elements(plan) if alike else None
+    after = sky.elements
     changed = [site for site, e in enumerate(after) if before is None or before[site] != e]
     if not (before and isinstance(sky.satellites, Sgp4)) or len(changed) > MENDED_MAX:
         return build_plan(sky, policy, plan.start, plan.end)

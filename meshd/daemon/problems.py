@@ -68,7 +68,8 @@ def problems_of(context: DaemonContext, events: EventLog) -> Iterator[Problem]:
         yield problem
     yield from _refused_messages(context)
     yield from _full_ports(context)
-    neighbours, name = context.node.neighbours, context.names.name_of
+    neighbours = context.node.neighbours
+    name = context.names.name_of
     for neighbour in neighbours.view():
         if neighbour.ready and (problem := clock_mismatch(context, neighbour)):
             yield problem
@@ -83,7 +84,8 @@ def problems_of(context: DaemonContext, events: EventLog) -> Iterator[Problem]:
 
 def clock_mismatch(context: DaemonContext, neighbour: Neighbour) -> Problem | None:
     """Whether --epoch or --speed set it apart from us. A wrong UTC is `doctor`'s own check."""
-    ours, theirs = context.node.config.instance, neighbour.instance
+    ours = context.node.config.instance
+    theirs = neighbour.instance
     name = context.names.name_of(neighbour.node)
     if ours is None:
         return None

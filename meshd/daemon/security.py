@@ -75,7 +75,8 @@ def check_api_access(context: DaemonContext, token: str, operation: Permission) 
 
 def trust_status(trust: Trust) -> TrustStatus:
     """Whom a node trusts, and what it is certified as."""
-    policy, shown = trust.policy, None
+    policy = trust.policy
+    shown = None
     if policy.certificate is not None:
         certificate = decode_certificate(policy.certificate)
         shown = CertificateInfo(
@@ -99,5 +100,6 @@ def trust_status(trust: Trust) -> TrustStatus:
 
 
 def _span(certificate: Certificate) -> str:
-    begin, end = format_time(certificate.not_before), format_time(certificate.not_after)
+    begin = format_time(certificate.not_before)
+    end = format_time(certificate.not_after)
     return f"holds from {begin} until {end}"

@@ -22,7 +22,9 @@ class Shutdown:
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
-        self._clock, self._driver, self._node = context.clock, context.driver, context.node
+        self._clock = context.clock
+        self._driver = context.driver
+        self._node = context.node
 
     def stop(self) -> StopAnswer:
         """Promise to stop; `begin` does it."""
@@ -40,7 +42,8 @@ class Shutdown:
             await self._driver.wait_until(lambda: not self._is_busy())
         with trio.move_on_after(GOODBYE_S):
             await self._driver.submit(Draining(0))
-        shards, packets = self._node.scheduler.runner.view(), self._node.forwarder.view()
+        shards = self._node.scheduler.runner.view()
+        packets = self._node.forwarder.view()
         return DrainAnswer(shards=len(shards), packets=len(packets))
 
     async def leave(self) -> None:

@@ -84,9 +84,12 @@ def _save(home: Path, since: Instant | None) -> None:
 
 async def follow_sky_rules(context: DaemonContext) -> None:
     """Until cancelled, where the rules make a difference to this daemon's sky."""
-    source, node, last = context.plan_source, context.node, None
+    source = context.plan_source
+    node = context.node
+    last = None
     while source is not None and source.first_rules is not None:
-        now, updates = context.clock.now(), source.updates
+        now = context.clock.now()
+        updates = source.updates
         others = (
             member.presence.features
             for member in node.router.members.values()

@@ -62,7 +62,8 @@ def flip(output: Path, rng: Random) -> None:
         name = rng.choice(numbers)
         raw = bytearray(content[name].tobytes())
         raw[rng.randrange(len(raw))] ^= 1 << rng.randrange(8)
-        shape, dtype = content[name].shape, content[name].dtype
+        shape = content[name].shape
+        dtype = content[name].dtype
         content[name] = np.frombuffer(bytes(raw), dtype).reshape(shape)
         arrays.write(output, content)
 

@@ -14,13 +14,15 @@ class WorkLog:
     """The driver calls it for each step: a subscription would lose some of a large job."""
 
     def __init__(self, context: DaemonContext) -> None:
-        self._context, self._scheduler = context, context.node.scheduler
+        self._context = context
+        self._scheduler = context.node.scheduler
         self._history = ShardHistory()
         self._guests: set[str] = set()
         self._is_restored = False
 
     def on_step(self, step: WorkStep) -> None:
-        history, now_s = self._history, self._context.clock.now() / SECOND
+        history = self._history
+        now_s = self._context.clock.now() / SECOND
         led = self._scheduler.coordinator.store.jobs
         if isinstance(step, ReportJob):
             bar = history.on_step(

@@ -33,7 +33,8 @@ class PageServer:
 
     def __init__(self, api: ASGIApp) -> None:
         self._api = api
-        self._read, self._manage = secrets.token_urlsafe(24), secrets.token_urlsafe(24)
+        self._read = secrets.token_urlsafe(24)
+        self._manage = secrets.token_urlsafe(24)
         self._tickets: deque[tuple[str, str]] = deque(maxlen=16)
         """Exchanged once for a token: other users can read the command line of a browser."""
         self._ports: list[int] = []
@@ -49,7 +50,8 @@ class PageServer:
                 if port is not None:
                     raise
                 await self._listen(nursery, 0)
-        ticket, token = secrets.token_urlsafe(24), self._read if read_only else self._manage
+        ticket = secrets.token_urlsafe(24)
+        token = self._read if read_only else self._manage
         self._tickets.append((ticket, token))
         address = f"http://127.0.0.1:{port or self._ports[0]}/#token="
         return DashboardAnswer(address + token, address + ticket)

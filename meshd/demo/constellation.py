@@ -135,7 +135,8 @@ async def start_daemons(
     choose: Callable[[ContactPlan], Collection[str]] = lambda plan: plan.names,
 ) -> None:
     """Start a daemon for each satellite and city that `choose` returns, and introduce them all."""
-    source, shared = plan_source_of(config), fleet.shared
+    source = plan_source_of(config)
+    shared = fleet.shared
     assert source is not None
     # The plan is built first, so that no daemon waits for it with its links down.
     chosen = choose(await shared.plans.at(source, shared.clock.now()))

@@ -114,10 +114,12 @@ class FleetProbe:
 
     async def wait_linked(self, tell: Callable[[str], None]) -> LinkFacts:
         """Wait until every contact of the plan that is open now has a link."""
-        started, most = trio.current_time(), 0
+        started = trio.current_time()
+        most = 0
         watchdog = Watchdog(STALL_S, started)
         while True:
-            (planned, up), now = self._link_counts(), trio.current_time()
+            (planned, up) = self._link_counts()
+            now = trio.current_time()
             if planned and up == planned:
                 return LinkFacts(planned, up, round(now - started, 2))
             most = max(most, up)
@@ -221,18 +223,22 @@ class FleetProbe:
         self, ends: tuple[str, str], tell: Callable[[str], None]
     ) -> tuple[str, int]:
         """Wait until the job ends or stalls. At its first result, `kill_holder`: what that says."""
-        origin, watchdog = self.daemons[ends[0]], Watchdog(STALL_S, trio.current_time())
-        killed, held = "", 0
+        origin = self.daemons[ends[0]]
+        watchdog = Watchdog(STALL_S, trio.current_time())
+        killed = ""
+        held = 0
         with origin.driver.subscribe(_is_about_job) as reports:
             while True:
                 with trio.move_on_after(RETRY_S):
                     await reports.next()
-                job, now = origin.node.scheduler.coordinator.find(JOB), trio.current_time()
+                job = origin.node.scheduler.coordinator.find(JOB)
+                now = trio.current_time()
                 if job is None:
                     if watchdog.has_stalled(None, now):
                         raise MeshError("job-failed", f"{ends[0]} has not accepted the job")
                     continue
-                finished, delivered = job.count(Phase.FINISHED), job.count(Phase.DELIVERED)
+                finished = job.count(Phase.FINISHED)
+                delivered = job.count(Phase.DELIVERED)
                 stalled = watchdog.has_stalled((finished, delivered), now)
                 if stalled or job.row.status is not JobStatus.RUNNING:
                     return killed, held

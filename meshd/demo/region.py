@@ -61,8 +61,10 @@ class RegionFacts(msgspec.Struct, frozen=True):
 
 
 async def _run(place: str, tell: Tell) -> RegionFacts:
-    started, found = trio.current_time(), find_city(place)
-    city, region = found.name, RegionSpec(found.latitude_deg, found.longitude_deg, RADIUS_KM)
+    started = trio.current_time()
+    found = find_city(place)
+    city = found.name
+    region = RegionSpec(found.latitude_deg, found.longitude_deg, RADIUS_KM)
     config = Config(
         constellation="iridium", stations=(city,), epoch=EPOCH, speed=SPEED, allow_command=True
     )
@@ -122,7 +124,9 @@ def _turn(region: RegionSpec) -> dict[str, Any]:
 
 async def _wait_for_hand_overs(services: ServicesApi, tell: Tell) -> ServiceDetail:
     """The service after HAND_OVERS hand-overs, each of which is reported."""
-    count, turns, watchdog = 0, 0, Watchdog(STALL_S, trio.current_time())
+    count = 0
+    turns = 0
+    watchdog = Watchdog(STALL_S, trio.current_time())
     while not watchdog.has_stalled(turns, trio.current_time()):
         await trio.sleep(POLL_S)
         service = services.get(NAME)

@@ -46,7 +46,8 @@ LOADING_S = 300.0
 
 CHAT_CITY = "London"
 PROMPT = "Write a short story about a ship and the satellite above it."
-TOKENS, KILLED_AFTER = 96, 32
+TOKENS = 96
+KILLED_AFTER = 32
 
 
 class StreamFacts(msgspec.Struct, frozen=True):
@@ -117,7 +118,8 @@ async def stream_demo(
         emulate_light=True,
         ground=ground,
     )
-    package, labels = package_onnx(DIGITS / "digits.onnx"), np.load(DIGITS / "labels.npy")
+    package = package_onnx(DIGITS / "digits.onnx")
+    labels = np.load(DIGITS / "labels.npy")
     async with _mesh(config, tell, partial(_passing, city)) as fleet:
         await _serve(fleet.daemons[city], package, "digits", over=[city])
         tell(f"{city} sends {FRAMES_HZ:g} digits a second, while time runs {SPEED:g} times as fast")
@@ -145,7 +147,8 @@ def _passing(city: str, plan: ContactPlan) -> set[str]:
 
 
 async def _classify(daemon: Daemon, hand_overs: int, tell: Tell) -> list[Answer]:
-    images, answers = np.load(DIGITS / "images.npy"), list[Answer]()
+    images = np.load(DIGITS / "images.npy")
+    answers = list[Answer]()
     end = parse_instant(EPOCH) + LASTS_NS
 
     async def camera() -> AsyncIterator[Any]:
@@ -183,7 +186,8 @@ async def chat_demo(package: ModelPackage, tell: Tell) -> ChatFacts:
         return [CHAT_CITY, *chain]
 
     async with _mesh(config, tell, choose) as fleet:
-        city, victim = fleet.daemons[CHAT_CITY], chain[1]
+        city = fleet.daemons[CHAT_CITY]
+        victim = chain[1]
         await _serve(city, package, "chat", on=chain)
         tell(f"its stages are on {' > '.join(chain)}, each with a spare on another of them")
         calm_text, calm = await trio.to_thread.run_sync(ask_chat, Client(city.home), lambda: None)
@@ -213,7 +217,8 @@ def _three_satellites(plan: ContactPlan) -> list[str]:
 
 def ask_chat(client: Client, in_the_middle: Callable[[], object]) -> tuple[str, dict[str, Any]]:
     """The text of an answer, and its speed."""
-    messages, text = [{"role": "user", "content": PROMPT}], ""
+    messages = [{"role": "user", "content": PROMPT}]
+    text = ""
     request = {"model": "chat", "messages": messages, "max_tokens": TOKENS, "temperature": 0}
     events = client.server_events("/v1/chat/completions", **request, stream=True)
     for number, data in enumerate(events):

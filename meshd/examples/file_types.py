@@ -39,8 +39,10 @@ class FileTypes:
 
     def sample(self, path: Path) -> NDArray[np.int32] | str:
         """What the model reads of a file; or the label, of a file too short for the model."""
-        begin_max, end_max = self.config["beg_size"], self.config["end_size"]
-        padding, block = self.config["padding_token"], self.config["block_size"]
+        begin_max = self.config["beg_size"]
+        end_max = self.config["end_size"]
+        padding = self.config["padding_token"]
+        block = self.config["block_size"]
         least = self.config["min_file_size_for_dl"]
         size = path.stat().st_size
         if size == 0:
@@ -49,7 +51,8 @@ class FileTypes:
             head = file.read(block)
             file.seek(max(0, size - block))
             tail = file.read(block)
-        begin, end = head.lstrip()[:begin_max], tail.rstrip()[-end_max:]
+        begin = head.lstrip()[:begin_max]
+        end = tail.rstrip()[-end_max:]
         if size < least or len(begin) < least:
             return _few_bytes(head)
         sample = np.full(begin_max + end_max, padding, dtype=np.int32)
@@ -60,7 +63,8 @@ class FileTypes:
     def label(self, scores: NDArray[np.float32]) -> tuple[str, float]:
         """The label of one file's scores, and how sure the model is of it."""
         best = int(np.argmax(scores))
-        name, score = self.names[best], float(scores[best])
+        name = self.names[best]
+        score = float(scores[best])
         shown = self.config["overwrite_map"].get(name, name)
         if score >= self.config["thresholds"].get(name, _CONFIDENT):
             return shown, score

@@ -39,7 +39,8 @@ WAIT_MAX_NS = 2 * SECOND
 HELD_MANY = 64
 """Packets in custody from which on payloads are packed, even if this node is not late."""
 
-BURST_PAYLOADS, BURST_GAP_NS = 3, MILLISECOND
+BURST_PAYLOADS = 3
+BURST_GAP_NS = MILLISECOND
 """Control payloads for one node are a burst from the third on that follows so closely."""
 
 REMEMBERED_MAX = 4_096

@@ -425,9 +425,11 @@ class Forwarder:
             return self._requeue(custody, retry_at)
         if custody.sent_to != hop.node and self._custody.is_window_full(hop.node, packet):
             return self._requeue(custody, retry_at, hop.node)
-        tries, due_at = 1, now + 2 * hop.hop_ns
+        tries = 1
+        due_at = now + 2 * hop.hop_ns
         if custody.sent_to == hop.node:
-            tries, due_at = custody.tries + 1, custody.due_at
+            tries = custody.tries + 1
+            due_at = custody.due_at
         late_ns = LATENESS_FACTOR * self._late.get(hop.node, 0)
         patience = 2 * hop.hop_ns + max(ACK_MARGIN_NS * self._router.pace, late_ns) * tries
         self._custody.update(

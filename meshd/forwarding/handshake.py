@@ -34,7 +34,8 @@ def check_hello(hello: Hello, node: NodeId) -> None:
 
 def check_functions(hello: Hello, policy_code: str) -> None:
     """Raises ProtocolError where two nodes under a sky differ in the functions of their users."""
-    ours, theirs = function_digests(policy_code), function_digests(hello.policy)
+    ours = function_digests(policy_code)
+    theirs = function_digests(hello.policy)
     for key, what in (("links", "link policy"), ("routing", "routing rule")):
         if policy_code and hello.policy and ours.get(key) != theirs.get(key):
             here, there = (each.get(key, "the built-in one") for each in (ours, theirs))

@@ -227,7 +227,8 @@ class Neighbours:
         if self._moved:
             self._deadline = self._earliest_deadline()
             self._moved = False
-        at, heartbeat = self._deadline, self._detector.next_deadline()
+        at = self._deadline
+        heartbeat = self._detector.next_deadline()
         return heartbeat if at is None else at if heartbeat is None else min(at, heartbeat)
 
     def _earliest_deadline(self) -> Instant | None:
@@ -246,13 +247,15 @@ class Neighbours:
 
     def _light_allowance_ns(self, node: NodeId, at: Instant) -> Duration:
         router = self._router
-        contact, site = router.contact(node, at), router.site(self._me)
+        contact = router.contact(node, at)
+        site = router.site(self._me)
         if self._revision < 2 or router.plan is None or contact is None or site is None:
             return 0
         return light_allowance_ns(router.plan.light_time_ns(site, contact.peer, at))
 
     def _on_link_up(self, event: LinkUp, now: Instant) -> list[Effect]:
-        node, link = event.node, event.link
+        node = event.node
+        link = event.link
         self._opening.pop(node, None)
         standing = node in self._wanted
         back = event.dialled and node in self._callers and node not in self._required
@@ -263,7 +266,8 @@ class Neighbours:
     def _hello(self, standing: bool, now: Instant, theirs: Hello | None = None) -> bytes:
         sky, policy = self._plan_ids
         if theirs is not None and (theirs.sky, theirs.policy) in self._ids_by_rules:
-            sky, policy = theirs.sky, theirs.policy
+            sky = theirs.sky
+            policy = theirs.policy
         hello = Hello(
             version=VERSION,
             node=self._me,
@@ -378,7 +382,9 @@ class Neighbours:
         return [*notes, LinkReady(ready.link, ready.node, not standing, delay)]
 
     def _answer_hello(self, neighbour: Neighbour, hello: Hello, now: Instant) -> list[Effect]:
-        link, node, standing = neighbour.link, neighbour.node, neighbour.standing or hello.standing
+        link = neighbour.link
+        node = neighbour.node
+        standing = neighbour.standing or hello.standing
         self._links[link] = replace(neighbour, standing=standing)
         effects: list[Effect] = [SendFrame(link, self._hello(standing, now, hello))]
         if self._instance is None:
@@ -457,7 +463,8 @@ class Neighbours:
         return [note, LinkLost(None, node, False, code)]
 
     def _on_request(self, event: StandingLinkRequested, now: Instant) -> list[Effect]:
-        node, wanted = event.node, self._wanted
+        node = event.node
+        wanted = self._wanted
         self._backoff.forget(node)
         if event.wanted:
             if len(wanted) >= STANDING_MAX and node not in wanted:
@@ -533,8 +540,10 @@ class Neighbours:
 
     def _required_links(self, now: Instant) -> dict[NodeId, tuple[str, ...]]:
         required: dict[NodeId, tuple[str, ...]] = {}
-        plan, site = self._router.plan, self._router.site(self._me)
-        self._next_change, self._open_sites = None, frozenset()
+        plan = self._router.plan
+        site = self._router.site(self._me)
+        self._next_change = None
+        self._open_sites = frozenset()
         if plan is not None and site is not None:
             self._next_change = plan.next_change(site, now)
             past = takewhile(lambda contact: contact.begin <= now, plan.contacts_of(site))

@@ -66,7 +66,8 @@ class AntiEntropy:
             self._source = (node, now + RESPONSE_NS) if self._wants else None
         if self._source is not None:
             return []
-        later, self._later = self._later, {}
+        later = self._later
+        self._later = {}
         return [effect for node in sorted(later) for effect in self.digest(later[node])]
 
     def digest(
@@ -84,7 +85,9 @@ class AntiEntropy:
         """Where the sums of a neighbour differ from ours, list our statements, or sum smaller
         parts.
         """
-        opened_with, peer.opened_with, peer.roster = peer.opened_with, None, digest.roster
+        opened_with = peer.opened_with
+        peer.opened_with = None
+        peer.roster = digest.roster
         if digest.roster not in ("", self._table.roster.digest):
             return self.digest(peer)  # rosters differ: the next digests cover all statements
         if peer.busy and opened_with is None:

@@ -153,14 +153,16 @@ class Gossip:
         effects = self._handle(event, now)
         if not self._rows:
             return effects
-        rows, self._rows = self._rows, []
+        rows = self._rows
+        self._rows = []
         return [*effects, *rows]
 
     def _handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
             case Started(rows=rows):
                 self._sequence = max((int(v) for k, v in rows if k == SEQUENCE_ROW), default=0)
-                self._first_sequence, self._duplicate_after = self._sequence, now
+                self._first_sequence = self._sequence
+                self._duplicate_after = now
                 self._compare_at = now + self._rng.randrange(ANTI_ENTROPY_NS)
                 records, outdated = self._saved.restore(rows, now)
                 self._rows += outdated
@@ -336,7 +338,9 @@ class Gossip:
         return self._accept(node, entry, now, hops)
 
     def _accept(self, node: NodeId, entry: StatementEntry, now: Instant, hops: int) -> list[Effect]:
-        record, statement, known = entry.record, entry.statement, self._table.get(entry.tag)
+        record = entry.record
+        statement = entry.statement
+        known = self._table.get(entry.tag)
         news = known is None or entry.replaces(known)
         conflict = known is not None and known.rivals(statement.sequence, entry.mark)
         if news or conflict:  # before any use of it: a forged one must not end a request
@@ -388,7 +392,8 @@ class Gossip:
         """Report a stored statement, accept those that waited for its author, and save it."""
         if isinstance(entry.statement, CarriedStatement):
             return []
-        author, body = entry.statement.author, entry.statement.body
+        author = entry.statement.author
+        body = entry.statement.body
         effects: list[Effect] = [_accepted(entry.statement)]
         if isinstance(body, Presence):
             for via, waiting, hops in self._pending.of(author):
@@ -408,8 +413,10 @@ class Gossip:
 
     def _store(self, entry: StatementEntry, now: Instant, holders: Sequence[NodeId] = ()) -> None:
         """Keep a statement, and announce or send it to all neighbours not known to hold it."""
-        author, body = entry.statement.author, entry.statement.body
-        wait_ns, is_beacon = self._pacing.delay_for(author, body), isinstance(body, Beacon)
+        author = entry.statement.author
+        body = entry.statement.body
+        wait_ns = self._pacing.delay_for(author, body)
+        is_beacon = isinstance(body, Beacon)
         self._table.put(entry)
         if give := is_beacon or author == self._me:
             wait_ns = self._local_health.scale_wait(
@@ -453,7 +460,8 @@ class Gossip:
         """Ask for the announced statements that we lack, each from one neighbour at a time."""
         is_full = len(self._table) >= TABLE_MAX
         for item in held:
-            sequence, is_missing = self._table.sequence(item.tag), self._table.lacks(item)
+            sequence = self._table.sequence(item.tag)
+            is_missing = self._table.lacks(item)
             if sequence == item.sequence and not is_missing:
                 peer.mark_known(item.tag)
             is_pending = self._pending.has(item.tag, item.sequence, now)

@@ -54,12 +54,14 @@ class LinkStatePacing:
         A lost link counts as closed only at the first of its two ends to report it.
         """
         author_tag = tag_of(author)
-        old, new = self._links.pop(author_tag, _NO_LINKS), _NO_LINKS
+        old = self._links.pop(author_tag, _NO_LINKS)
+        new = _NO_LINKS
         if state is not None:
             new = self._links[author_tag] = _Links(
                 frozenset(e.peer for e in state.standing), state.down
             )
-        came, gone = new.peers - old.peers, old.peers - new.peers
+        came = new.peers - old.peers
+        gone = old.peers - new.peers
         opened = any(peer not in self._references for peer in came)
         self._references.update(came)
         for peer in sorted(gone):

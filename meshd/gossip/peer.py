@@ -104,7 +104,8 @@ class GossipPeer:
         """Flush the queues whose time has come."""
         if self.later_at is not None and self.later_at <= now:
             self.to_announce.update(self.to_announce_later)
-            self.to_announce_later, self.later_at = {}, None
+            self.to_announce_later = {}
+            self.later_at = None
             return self.flush(table, now)
         return self.flush(table, now) if self.flush_at and self.flush_at <= now else []
 

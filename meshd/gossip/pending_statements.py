@@ -55,7 +55,8 @@ class PendingStatements:
         A refusal counts for that sequence alone: a false statement with a high one must not hide
         true ones.
         """
-        waiting, refused = self._waiting.get(tag), self._refused.get(tag)
+        waiting = self._waiting.get(tag)
+        refused = self._refused.get(tag)
         if waiting is not None and sequence <= waiting.entry.statement.sequence:
             return True
         return refused is not None and sequence == refused[0] and now < refused[1]

@@ -65,13 +65,15 @@ class WantList:
 
     def announced(self, tag: int, sequence: int, node: NodeId) -> None:
         """A neighbour announces a statement that we lack."""
-        source, wanted = self._sources.get(node), self._wanted.get(tag)
+        source = self._sources.get(node)
+        wanted = self._wanted.get(tag)
         if source is None or (wanted is None and len(self._wanted) >= WANTED_MAX):
             return
         if wanted is None:
             self._wanted[tag] = wanted = WantedStatement(sequence, [node])
         elif sequence > wanted.sequence:
-            wanted.sequence, wanted.sources = sequence, [node]
+            wanted.sequence = sequence
+            wanted.sources = [node]
         elif sequence == wanted.sequence and node not in wanted.sources:
             wanted.sources.append(node)
         if wanted.asked is None:
@@ -103,7 +105,8 @@ class WantList:
         """The tags to ask for now, by neighbour."""
         for source in self._sources.values():
             if source.asked and source.deadline <= now:
-                late, source.asked = source.asked, {}
+                late = source.asked
+                source.asked = {}
                 for tag in late:
                     self._retry_later(tag, self._wanted[tag])
         requests = {

@@ -71,7 +71,8 @@ class UserFunction:
             lines = [frame.lineno for frame in frames if frame.filename == self.file]
             what = f"{type(error).__name__}: {error}"
             if isinstance(error, SyntaxError) and error.filename == self.file:
-                lines, what = [error.lineno], f"SyntaxError: {error.msg}"
+                lines = [error.lineno]
+                what = f"SyntaxError: {error.msg}"
             where = f"{self.file}:{lines[-1]}" if lines else self.file
             when = when if isinstance(when, str) else when()
             raise InputError(CODE, f"{where}: {what} ({when})") from error
@@ -93,7 +94,8 @@ def functions_in(file: str, source: str) -> dict[str, tuple[str, ...]]:
     try:
         body = ast.parse(source, file).body
     except (SyntaxError, ValueError) as error:
-        line, what = getattr(error, "lineno", 1), getattr(error, "msg", error)
+        line = getattr(error, "lineno", 1)
+        what = getattr(error, "msg", error)
         raise InputError(CODE, f"{file}:{line}: SyntaxError: {what}") from None
     found = {}
     for node in body:

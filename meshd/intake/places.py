@@ -79,10 +79,12 @@ def parse_station_table(text: str) -> list[Point]:
     Raises InputError "bad-station" with the line, "bad-csv".
     """
     first = text.lstrip().partition("\n")[0]
-    cells, added = split_row(plain_blanks(first)), 0
+    cells = split_row(plain_blanks(first))
+    added = 0
     if len(cells) in (3, 4) and all(map(_NUMBER.fullmatch, cells[1:])):
         delimiter = next(each for each in DELIMITERS if each in first)
-        text, added = delimiter.join(Point._fields[: len(cells)]) + "\n" + text, 1
+        text = delimiter.join(Point._fields[: len(cells)]) + "\n" + text
+        added = 1
     points = []
     for row in read_table(text, lambda header: all(_find_columns(header)[1:3])):
         try:
@@ -142,7 +144,9 @@ def _coordinate(word: str, letters: str) -> float:
     if found is None or found[3].upper() not in letters:
         what = {"NS": "latitude", "EW": "longitude", "M": "height in metres"}[letters]
         raise InputError("bad-station", f"{word!r} is no {what}; {_FORM}")
-    sign, digits, letter = found[1].strip("+"), found[2], found[3].upper().strip("M")
+    sign = found[1].strip("+")
+    digits = found[2]
+    letter = found[3].upper().strip("M")
     if (sign and letter) or (found[1] and letter in ("S", "W")):
         message = f"{word!r} has its direction twice: give the sign or the letter"
         raise InputError("bad-station", message)

@@ -63,10 +63,12 @@ def _rows(
     is_header: Callable[[list[str]], bool],
 ) -> Iterator[TableRow]:
     reader = csv.reader(chain(lines, "\n"), delimiter=delimiter, skipinitialspace=True)
-    line, width = above + 1, _width(header)
+    line = above + 1
+    width = _width(header)
     try:
         for cells in map(_plain, reader):
-            begin, line = line, above + reader.line_num + 1
+            begin = line
+            line = above + reader.line_num + 1
             if not any(cells) or _COMMENT.match("".join(cells)):
                 continue
             if set(_columns(cells[:2])) <= set(header) and is_header(_columns(cells)):

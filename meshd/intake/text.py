@@ -88,7 +88,8 @@ def decode(data: bytes, file: str) -> Document:
     for start, what in _OTHER_FILES.items():
         if data.startswith(start):
             raise InputError("unreadable-file", f"{file} is {what}")
-    encoding, warning = _encoding_of(data), ""
+    encoding = _encoding_of(data)
+    warning = ""
     try:
         text = data.decode(encoding)
     except LookupError:

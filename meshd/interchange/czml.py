@@ -23,7 +23,8 @@ from protocols.types import SECOND
 SITES_MAX = 20_000
 """Cesium draws no more at a bearable rate; each takes 1 kB for ten minutes."""
 
-_LASER, _RADIO = [230, 120, 90, 140], [120, 200, 230, 120]
+_LASER = [230, 120, 90, 140]
+_RADIO = [120, 200, 230, 120]
 
 
 def write_czml(plan: ContactPlan, sky: Sky) -> Iterator[str]:
@@ -75,7 +76,8 @@ def _site(
     shown = [_interval(begin, finish) for begin, finish in spans if begin < finish]
     if not shown:
         return packet
-    knots, positions_m = track[0][known], track[1][known]
+    knots = track[0][known]
+    positions_m = track[1][known]
     after = (knots - plan.start) / SECOND
     samples = np.column_stack([after, np.round(positions_m, 3)]).ravel().tolist()
     packet["availability"] = shown if shown[1:] else shown[0]

@@ -28,7 +28,8 @@ def write_graphml(plan: ContactPlan, at: Instant) -> Iterator[str]:
         data = f"<data key='name'>{for_xml(name)}</data><data key='kind'>{kind}</data>"
         yield f'    <node id="n{site}">{data}</node>'
     for row in plan.open_rows(at).tolist():
-        a, b = int(plan.a[row]), int(plan.b[row])
+        a = int(plan.a[row])
+        b = int(plan.b[row])
         delay_ms = plan.light_time_ns(a, b, at) / MILLISECOND
         data = f"<data key='delay_ms'>{delay_ms!r}</data>"
         data += f"<data key='rate_bps'>{float(plan.rate_bps[row])!r}</data>"

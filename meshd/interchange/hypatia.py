@@ -35,7 +35,8 @@ File: TypeAlias = tuple[str, str]
 """A path inside the folder, and its text."""
 
 # WGS-72, as satgenpy turns its stations into Cartesian metres.
-_A_M, _ECCENTRICITY = 6_378_135.0, 0.08181881066274845
+_A_M = 6_378_135.0
+_ECCENTRICITY = 0.08181881066274845
 
 DEVIATION_MAX_KM = 50.0
 """Between a satellite here and in ns-3: 0.17 ms of light, 7 s of a pass."""
@@ -94,7 +95,8 @@ class InterfaceNumbers:
 
 
 def interface_numbers(wiring: FixedLinks, satellites: int) -> InterfaceNumbers:
-    laser, lasers = dict[tuple[int, int], int](), [0] * satellites
+    laser = dict[tuple[int, int], int]()
+    lasers = [0] * satellites
     for a, b in wiring.pairs:
         for here, there in ((a, b), (b, a)):
             laser[here, there] = lasers[here]
@@ -122,7 +124,8 @@ def _changes(hops: IntArray, before: IntArray | None, ports: InterfaceNumbers) -
     for here, station in np.argwhere(changed).tolist():
         there = int(hops[here, station])
         if here != satellites + station:
-            out, into = ports.of(here, there), ports.of(there, here)
+            out = ports.of(here, there)
+            into = ports.of(there, here)
             lines.append(f"{here},{satellites + station},{there},{out},{into}\n")
     return "".join(lines)
 
@@ -168,7 +171,8 @@ def _tles(wiring: FixedLinks, sky: Sky, start: Instant, end: Instant) -> str:
 
 
 def _stations(stations: tuple[GroundStation, ...]) -> Iterator[File]:
-    basic, extended = [], []
+    basic = []
+    extended = []
     for number, s in enumerate(stations):
         name = for_plan(s.name).replace(" ", "-").replace(",", "")
         head = f"{number},{name},{s.latitude_deg!r},{s.longitude_deg!r}"
@@ -180,7 +184,8 @@ def _stations(stations: tuple[GroundStation, ...]) -> Iterator[File]:
 
 
 def _cartesian_m(station: GroundStation) -> tuple[float, float, float]:
-    latitude, longitude = math.radians(station.latitude_deg), math.radians(station.longitude_deg)
+    latitude = math.radians(station.latitude_deg)
+    longitude = math.radians(station.longitude_deg)
     height = 1e3 * station.altitude_km
     normal = _A_M / math.sqrt(1 - (_ECCENTRICITY * math.sin(latitude)) ** 2)
     across = (normal + height) * math.cos(latitude)
@@ -196,7 +201,8 @@ def _description(sky: Sky, policy: LinkPolicy, at: Instant) -> str:
     """
     radii = np.linalg.norm(sky.states(at)[0], axis=1)
     highest = float(np.nanmax(radii[: sky.n_satellites]))
-    isl, gsl = policy.isl_range_max_km, policy.ground_range_max_km
+    isl = policy.isl_range_max_km
+    gsl = policy.ground_range_max_km
     if isl is None:
         isl = 2 * math.sqrt(highest**2 - (EARTH_RADIUS_KM + policy.grazing_altitude_km) ** 2)
     if gsl is None:

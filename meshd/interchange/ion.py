@@ -174,7 +174,8 @@ def _check_other(words: Sequence[str]) -> None:
 
 
 def _row(words: list[str], reference: Instant, line: int) -> IonLine:
-    begin, finish = _instant(words[0], reference), _instant(words[1], reference)
+    begin = _instant(words[0], reference)
+    finish = _instant(words[1], reference)
     if not (_is_whole(words[2]) and _is_whole(words[3])):
         raise InputError("bad-line", f"nodes are numbers: {words[2]} {words[3]}")
     try:
@@ -225,7 +226,8 @@ def _disjoint(table: _Table, refused: list[RejectedEntry]) -> _Table:
 def _usable(contacts: _Table, ranges: _Table, refused: list[RejectedEntry]) -> Iterator[IonLine]:
     """For every pair a < b the times when both ways and a range are given; the lower rate."""
     for a, b in sorted({(min(pair), max(pair)) for pair in contacts if pair[0] != pair[1]}):
-        there, back = contacts.get((a, b), []), contacts.get((b, a), [])
+        there = contacts.get((a, b), [])
+        back = contacts.get((b, a), [])
         both_ways = [
             _common(*two, min(two[0].value, two[1].value)) for two in _overlaps(there, back)
         ]
@@ -269,14 +271,16 @@ def _overlaps(left: list[IonLine], right: list[IonLine]) -> Iterator[tuple[IonLi
     """The rows that share some time, of two lists that are each in order and disjoint."""
     i = j = 0
     while i < len(left) and j < len(right):
-        row, other = left[i], right[j]
+        row = left[i]
+        other = right[j]
         if row.begin < other.finish and other.begin < row.finish:
             yield row, other
         i, j = (i + 1, j) if row.finish <= other.finish else (i, j + 1)
 
 
 def _common(row: IonLine, other: IonLine, value: float) -> IonLine:
-    begin, finish = max(row.begin, other.begin), min(row.finish, other.finish)
+    begin = max(row.begin, other.begin)
+    finish = min(row.finish, other.finish)
     return IonLine(begin, finish, row.a, row.b, value, row.line)
 
 
@@ -327,7 +331,8 @@ def write_ion(plan: ContactPlan) -> Iterator[str]:
     yield f"@ {_written(reference)}"
     true_rate = RATE_MAX
     for a, b, begin, finish, rate_bps in plan.all_contacts():
-        first, last = -(-(begin - reference) // SECOND), (finish - reference) // SECOND
+        first = -(-(begin - reference) // SECOND)
+        last = (finish - reference) // SECOND
         if first >= last:
             continue
         rate = max(1, round(rate_bps / 8))

@@ -34,7 +34,9 @@ def build(parsed: ParsedJob, stages: int = 1) -> BuiltJob:
 
     Raises InputError where a file cannot be cut, or no daemon would accept the job.
     """
-    job, folder, blobs = parsed.job, parsed.folder, BlobSet()
+    job = parsed.job
+    folder = parsed.folder
+    blobs = BlobSet()
     spec = _pipeline(job, folder, blobs, stages) if stages > 1 else _stages(job, folder, blobs)
     if blobs.parts:
         spec["parts"] = blobs.parts
@@ -106,7 +108,8 @@ def _pipeline(job: Job, folder: Path, blobs: BlobSet, count: int) -> dict[str, A
     parts = split_model(folder / job.model, count, _shapes(job, folder, width))
     flop = sum(part.flop for part in parts)
     inputs = list(map(blobs.add, pieces))
-    works, shards = [], []
+    works = []
+    shards = []
     for stage, part in enumerate(parts):
         share = job.seconds * (part.flop / flop if flop else 1 / count)
         work = {"name": f"{stage + 1}/{count}", **_work(job, folder, blobs, part.packed)}

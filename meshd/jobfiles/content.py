@@ -52,10 +52,12 @@ class Content:
     def between(self, begin: int, end: int) -> Content:
         extents = []
         for source, offset, size in self.extents:
-            low, high = max(begin, 0), min(end, size)
+            low = max(begin, 0)
+            high = min(end, size)
             if low < high:
                 extents.append(Extent(source, offset + low, high - low))
-            begin, end = begin - size, end - size
+            begin = begin - size
+            end = end - size
         return Content(tuple(extents))
 
     def chunks(self) -> Iterator[bytes]:

@@ -41,7 +41,8 @@ def _input_files(folder: Path, name: str) -> list[str]:
 
 def _matches(folder: Path, pattern: str) -> list[str]:
     """The search ends with the first file beyond what a job may have."""
-    matches, files = [], 0
+    matches = []
+    files = 0
     for match in glob.iglob(pattern, root_dir=folder, recursive=True):  # noqa: PTH207
         matches.append(match)
         files += not (folder / match).is_dir()

@@ -115,7 +115,8 @@ def _narrowest(legal: list[int], widths: list[float], total: int) -> list[int]:
 
 
 def _stage(graph: ModelGraph, edges: list[int], index: int, makers: dict[str, int]) -> StageModel:
-    begin, end = edges[index], edges[index + 1]
+    begin = edges[index]
+    end = edges[index + 1]
     reads = dict.fromkeys(name for names in graph.reads[begin:end] for name in names)
     taken = [name for name in reads if makers.get(name, index) < index]
     # The first stage declares every input, used or not: the arrays that it gets must fit exactly.
@@ -205,7 +206,8 @@ def read_graph(path: Path, shapes: Mapping[str, Sequence[int]] = ANY_SHAPES) -> 
         tensors = _tensors(model, shapes)
     except MeshError as error:
         raise InputError(error.code, error.message) from None
-    constants, nodes = _constants(model.graph), model.graph.node
+    constants = _constants(model.graph)
+    nodes = model.graph.node
     return ModelGraph(
         model=model,
         reads=tuple(tuple(dict.fromkeys(_reads(node))) for node in nodes),

@@ -71,9 +71,11 @@ def read_model(path: Path) -> Proto:
 
 def pack(model: Proto) -> PackedModel:
     """Changes a model from `read_model`, so that all its external weights are in WEIGHTS_FILE."""
-    extents, size = [], 0
+    extents = []
+    size = 0
     for tensor in _external_tensors(model):
-        extent, padding = _extent(tensor), -size % ALIGNMENT
+        extent = _extent(tensor)
+        padding = -size % ALIGNMENT
         extents += [Extent(bytes(padding), 0, padding), extent]
         _set_extent(tensor, Extent(Path(WEIGHTS_FILE), size + padding, extent.size))
         size += padding + extent.size
@@ -129,7 +131,8 @@ def _set_extent(tensor: Proto, extent: Extent) -> None:
 def _checked_extent(tensor: Proto, folder: Path) -> Extent:
     """Links are followed, since the caches of model hubs consist of them."""
     source, offset, size = _extent(tensor)
-    name, path = str(source), folder / str(source)
+    name = str(source)
+    path = folder / str(source)
     if name.startswith("/") or ".." in PurePosixPath(name).parts:
         raise InputError("bad-model", f"its weights {name!r} are outside its folder")
     if not path.is_file():

@@ -41,7 +41,8 @@ def program_warnings(work: WorkSpec, folder: Path) -> Iterator[str]:
     from meshd.workers.child.limits import environment
 
     files, _ = collect_files(folder, work.files)
-    name, search_path = work.command[0], str(work.env.get("PATH", environment(folder)["PATH"]))
+    name = work.command[0]
+    search_path = str(work.env.get("PATH", environment(folder)["PATH"]))
     unsent = [word for word in work.command if _is_unsent(word, folder, files)]
     for word in unsent:
         yield f"{word!r} is in the job's folder, but is not sent along: add it to 'files'"

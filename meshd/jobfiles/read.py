@@ -102,7 +102,8 @@ def _completed(work: _Work, keys: Container[str], folder: Path) -> _Work:
         kind = "wasm"
     elif "kind" not in keys and work.command and not work.model:
         kind = "command"
-    inputs, files = expand_inputs(folder, work.inputs), expand_wildcards(folder, work.files)
+    inputs = expand_inputs(folder, work.inputs)
+    files = expand_wildcards(folder, work.files)
     return replace(work, kind=kind, model=work.model or work.wasm, inputs=inputs, files=files)
 
 
@@ -286,7 +287,8 @@ def _count_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
     if work.inputs and work.shards not in (None, len(work.inputs)):
         yield "shards", f"{work.shards} shards for {len(work.inputs)} inputs: each is one shard"
     if isinstance(work.estimate_s, tuple):
-        estimates, shards = len(work.estimate_s), work.shards or len(work.inputs) or 1
+        estimates = len(work.estimate_s)
+        shards = work.shards or len(work.inputs) or 1
         if estimates != shards:
             message = (
                 f"{estimates} estimates for {shards} shards: give one for all, or one for each"

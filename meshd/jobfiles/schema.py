@@ -46,7 +46,8 @@ Argument = Annotated[str, Meta(max_length=1_024)]
 FLOP_PER_S = 10e9
 """The assumed speed of a slot, which turns `work_flop` into seconds."""
 
-LIGHTEST, HEAVIEST = 0.1, 1_000.0
+LIGHTEST = 0.1
+HEAVIEST = 1_000.0
 """Estimated run time of a shard with an empty file, and of any at most, in times the mean."""
 
 VERIFY_DESCRIPTION = "'none', 'dup', 'vote:3' (or 5, 7, 9) or 'spot:0.1' (a share of the shards)"

@@ -85,13 +85,17 @@ def split_lines(content: Content, shards: int) -> list[Content]:
         return [content]
     total = count_lines(content)
     wanted = [total * shard // shards for shard in range(shards - 1, 0, -1)]
-    edges, lines, offset = [0], 0, 0
+    edges = [0]
+    lines = 0
+    offset = 0
     for block in _blocks(content):
-        count, ends = _line_ends(block), list[int]()
+        count = _line_ends(block)
+        ends = list[int]()
         while wanted and wanted[-1] <= lines + count:
             ends = ends or [0, *accumulate(map(len, block.splitlines(keepends=True)))]
             edges.append(offset + ends[wanted.pop() - lines])
-        lines, offset = lines + count, offset + len(block)
+        lines = lines + count
+        offset = offset + len(block)
     return [content.between(a, b) for a, b in pairwise([*edges, content.size])]
 
 
@@ -122,7 +126,8 @@ def shard_command(work: WorkSpec, shard: int, shards: int) -> tuple[str, ...]:
     """
     numbers = {"shard": shard, "shards": shards}
     if work.range is not None:
-        begin, length = work.range[0], work.range[1] - work.range[0]
+        begin = work.range[0]
+        length = work.range[1] - work.range[0]
         numbers["begin"] = begin + length * shard // shards
         numbers["end"] = begin + length * (shard + 1) // shards
     command = list(work.command)

@@ -94,7 +94,8 @@ def content_faults(work: WorkSpec, folder: Path, shards: int) -> Iterator[tuple[
 
     Files that are missing or too large are passed over.
     """
-    path, session = folder / work.model, None
+    path = folder / work.model
+    session = None
     try:
         if work.kind == "wasm" and _is_readable(path):
             from meshd.workers.child import wasm  # with wasmtime
@@ -177,7 +178,8 @@ def _batch_faults(parts: list[dict[str, Any]], session: Any) -> Iterator[str]:
 
     for feed in (onnx.select_inputs(session, part) for part in (parts[0], parts[-1])):
         for parameter in session.get_inputs():
-            array, rows = feed.get(parameter.name), next(iter(parameter.shape), None)
+            array = feed.get(parameter.name)
+            rows = next(iter(parameter.shape), None)
             if array is None or not isinstance(rows, int) or _array_fault(array, parameter):
                 continue
             if len(array) != rows:

@@ -58,8 +58,10 @@ class Checkpoints:
         """A checkpoint that is here replaces the last one of its shard, if it is newer."""
         if not self._is_newer(checkpoint):
             return [BlobUnwanted(checkpoint.state)]
-        job, shard = self._store.running[checkpoint.job], checkpoint.shard
-        row, dropped = job.shards[shard], self.drop(job, shard)
+        job = self._store.running[checkpoint.job]
+        shard = checkpoint.shard
+        row = job.shards[shard]
+        dropped = self.drop(job, shard)
         job.put(shard, replace(row, saved=checkpoint.state, saved_ns=checkpoint.ran_ns))
         report = ReportJob(job.name, "saved", shard, row.holder)
         return [self._store.keep_shard(job, shard), *dropped, report]

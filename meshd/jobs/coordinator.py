@@ -149,7 +149,8 @@ class JobCoordinator:
 
     def placement_of(self, name: JobId, shard: int) -> tuple[Instant, list[RankedCandidate]] | None:
         """When a shard was placed last, and how each candidate stood."""
-        explanation, job = self.broker.explain(name, shard), self.store.jobs.get(name)
+        explanation = self.broker.explain(name, shard)
+        job = self.store.jobs.get(name)
         if job and shard < len(job.watches) and (at := job.watches[shard].bundled_at):
             holder = job.shards[shard].holder
             return at, [RankedCandidate(holder, None, False, True, BUNDLED)] if holder else []
@@ -271,10 +272,13 @@ class JobCoordinator:
 
     def on_yield(self, source: NodeId, proposal: Yield, now: Instant) -> list[Effect]:
         """A holder knows an idle node that would be quicker for a shard that waits there."""
-        job, number, node = self.store.jobs.get(proposal.job), proposal.shard, proposal.node
+        job = self.store.jobs.get(proposal.job)
+        number = proposal.shard
+        node = proposal.node
         if job is None or _refusal(job, source, proposal):
             return []
-        spec, shard = job.row.spec, job.spec_of(number)
+        spec = job.row.spec
+        shard = job.spec_of(number)
         work = spec.work(shard)
         if (
             job.shards[number].phase is not Phase.HELD
@@ -574,7 +578,8 @@ class ShardDispatcher:
         return effects
 
     def _offer(self, job: ActiveJob, placement: ShardPlacement, now: Instant) -> list[Effect]:
-        shard, node = placement.shard, placement.node
+        shard = placement.shard
+        node = placement.node
         job.being_placed.discard(shard)
         if node is None or not stages.may_start(job, shard):
             return []

@@ -79,7 +79,8 @@ class ActiveJob:
     @classmethod
     def of(cls, name: JobId, row: JobRow, me: NodeId, shards: list[ShardRow]) -> ActiveJob:
         """A job with its rows as they stand."""
-        spec, consumers = row.spec, _consumers(row.spec)
+        spec = row.spec
+        consumers = _consumers(row.spec)
         copies = [[shard] for shard in range(len(spec.shards))]
         for number, shard in enumerate(row.copies, start=len(spec.shards)):
             copies[shard].append(number)
@@ -161,7 +162,8 @@ class ActiveJob:
             return
         rows = [self.shards[number] for number in self.copies[shard]]
         made = [row for row in rows if row.phase is Phase.FINISHED and row.output]
-        agree, tolerance = self.voting_rule(shard).agree, self.row.spec.tolerance
+        agree = self.voting_rule(shard).agree
+        tolerance = self.row.spec.tolerance
         output = verification.majority_output(made, agree, tolerance)
         if output is not None:
             self.outputs[shard] = output
@@ -175,7 +177,8 @@ class ActiveJob:
 
     def put(self, number: int, row: ShardRow) -> None:
         """The row stands so from now on."""
-        before, holder = self.shards[number].phase, self.shards[number].holder
+        before = self.shards[number].phase
+        holder = self.shards[number].holder
         self.shards[number] = row
         if row.phase is before:
             return
@@ -200,7 +203,8 @@ class ActiveJob:
     def switch_sink(self, sink: NodeId) -> None:
         """Its results go there now. Those that the last sink had are lost: they are made again."""
         self.row = replace(self.row, sinks=(*self.row.sinks, sink))
-        self.sink, self.sink_lost_at = sink, None
+        self.sink = sink
+        self.sink_lost_at = None
         for number, row in enumerate(self.shards):
             if row.phase is Phase.DELIVERED:
                 self.put(number, row.unassigned(row.replaced + 1))
@@ -286,14 +290,16 @@ class ShardWatch:
 
     def exclude(self, node: NodeId, until: Instant, outcome: str, code: str) -> None:
         """Other nodes are asked first until then."""
-        self.declined[node], self.reasons[node] = until, f"{outcome}: {code}"
+        self.declined[node] = until
+        self.reasons[node] = f"{outcome}: {code}"
 
     def readmit(self, now: Instant) -> None:
         """Ask nodes again that may take it by now."""
         self.declined = {node: until for node, until in self.declined.items() if until > now}
 
     def on_announced(self, trip_ns: Duration, now: Instant) -> None:
-        self.announced_at, self.announced_by = now, now + trip_ns
+        self.announced_at = now
+        self.announced_by = now + trip_ns
         self.deliveries += 1
 
     def is_announced(self, trip_ns: Duration, patience_ns: Duration, now: Instant) -> bool:

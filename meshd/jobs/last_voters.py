@@ -25,7 +25,8 @@ class LastVoters:
         nodes = [n for n in self._nodes(job, number, now) if n not in job.watches[number].declined]
         if not nodes:
             return None
-        spec, own = job.row.spec, job.spec_of(number)
+        spec = job.row.spec
+        own = job.spec_of(number)
         request = PlacementRequest(
             job.name, spec, spec.work(own), (number,), job.sink, own={number: own}
         )

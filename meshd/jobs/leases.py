@@ -99,7 +99,8 @@ class Leases:
         watch.work_ns, watch.lease_ns = lot.work_ns, lease_length_ns(lot.work_ns)
         self._assign(job, shard, node, now, resumed_ns=job.shards[shard].saved_ns)
         self._loads.on_sent(node, (job.name, shard), lot.work_ns, now)
-        lease_ns, leaders = self._deadlines.lease_ns(watch.lease_ns), self._leaders(job.name)
+        lease_ns = self._deadlines.lease_ns(watch.lease_ns)
+        leaders = self._leaders(job.name)
         offer = stages.offer_of(job, shard, self._me, lease_ns, leaders, now)
         offer = replace(offer, expected_ns=lot.work_ns)
         return self._send_lease(job, offer, now, lot.size_bytes)
@@ -157,7 +158,8 @@ class Leases:
         self, job: ActiveJob, source: NodeId, message: ShardMessage, now: Instant
     ) -> list[Effect]:
         """A message of the present epoch, from the node that may send it."""
-        shard, phase = message.shard, job.shards[message.shard].phase
+        shard = message.shard
+        phase = job.shards[message.shard].phase
         job.watches[shard].awaits_claim &= not isinstance(message, Accept | Finished)
         match message:
             case Accept():
@@ -207,7 +209,8 @@ class Leases:
         self, job: ActiveJob, shard: int, lost: PayloadLost, now: Instant
     ) -> list[Effect]:
         """An offer that cannot arrive goes to another node; an announcement is repeated soon."""
-        row, watch = job.shards[shard], job.watches[shard]
+        row = job.shards[shard]
+        watch = job.watches[shard]
         if row.phase is Phase.OFFERED and row.holder == lost.destination:
             if lost.code == "payload-too-large":
                 job.failure_code = "shard-too-large"
@@ -239,7 +242,8 @@ class Leases:
             self._redirected = (now, node, claim.job)
             return [self._messenger.send(node, NotLeader(claim.job, leaders), now)]
         elif job is not None and code in ("stale-epoch", "not-the-holder"):
-            row, shard = job.shards[claim.shard], claim.shard
+            row = job.shards[claim.shard]
+            shard = claim.shard
             if claim.epoch >> TERM_BITS > row.epoch >> TERM_BITS:
                 return []  # of a later leader: this node leads no more, and does not know it yet
             if row.phase is Phase.OFFERED and row.holder == node and claim.epoch < row.epoch:
@@ -264,12 +268,15 @@ class Leases:
 
     def reclaim(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
         """The shard waits for another node."""
-        row, watch = job.shards[shard], job.watches[shard]
+        row = job.shards[shard]
+        watch = job.watches[shard]
         effects = self.release(job, shard, code, now)
         replaced = row.replaced + (row.phase is not Phase.OFFERED)
         job.put(shard, row.unassigned(replaced))
         job.settle_output(job.shard_of(shard))
-        watch.deliveries, watch.announced_at, watch.awaiting_input = 0, 0, False
+        watch.deliveries = 0
+        watch.announced_at = 0
+        watch.awaiting_input = False
         if row.phase is Phase.FINISHED and row.holder is not None:
             watch.declined[row.holder] = now  # its result was of no use: another is tried first
         if job.place_at is None:
@@ -310,7 +317,8 @@ class Leases:
 
     def _feed(self, job: ActiveJob, shard: int, now: Instant) -> Effect:
         """Tell the holder of a part of a pipeline its inputs, or when these are expected."""
-        row, waits = job.shards[shard], job.watches[shard].awaiting_input
+        row = job.shards[shard]
+        waits = job.watches[shard].awaiting_input
         assert row.holder is not None
         inputs = () if waits else stages.consumed_inputs(job, shard)
         waits_ns = stages.wait_ns(job, shard, now) if waits else None
@@ -320,7 +328,8 @@ class Leases:
     # --- results --------------------------------------------------------------------------------
 
     def _on_finished(self, job: ActiveJob, finished: Finished, now: Instant) -> list[Effect]:
-        number, row = finished.shard, job.shards[finished.shard]
+        number = finished.shard
+        row = job.shards[finished.shard]
         if row.phase is Phase.FINISHED:  # repeated: it renews the lease
             return self.announce_result(job, number, now)
         if row.phase not in (Phase.OFFERED, Phase.HELD):
@@ -354,7 +363,8 @@ class Leases:
             return [*effects, *self._add_copy(job, shard, now)]
         if producer != number:
             effects += self._announce(job, producer, now)
-        result, tolerance = job.shards[producer], job.row.spec.tolerance
+        result = job.shards[producer]
+        tolerance = job.row.spec.tolerance
         runs = [job.shards[other] for other in job.copies[shard]]
         judged = verification.voices_for(result, runs, tolerance)
         for other in job.copies[shard]:
@@ -389,7 +399,9 @@ class Leases:
         return [self._store.keep_job(job)]
 
     def _on_failed(self, job: ActiveJob, finished: Finished, now: Instant) -> list[Effect]:
-        shard, code, row = finished.shard, finished.code, job.shards[finished.shard]
+        shard = finished.shard
+        code = finished.code
+        row = job.shards[finished.shard]
         if row.holder is not None:  # it may be the machine: another is tried first
             job.watches[shard].exclude(row.holder, now, "failed it", code)
             job.watches[shard].declined |= dict.fromkeys(self._as_old_as(row.holder), now)
@@ -438,7 +450,9 @@ class Leases:
 
     def _announce(self, job: ActiveJob, number: int, now: Instant) -> list[Effect]:
         """If this is the row whose output counts, tell the sink, again if that was long ago."""
-        row, watch, shard = job.shards[number], job.watches[number], job.shard_of(number)
+        row = job.shards[number]
+        watch = job.watches[number]
+        shard = job.shard_of(number)
         assert row.output is not None and row.holder is not None
         trip_ns = self._loads.trip_ns(job.sink, now)
         is_announced = watch.is_announced(trip_ns, DELIVERY_NS, now)
@@ -467,7 +481,8 @@ class Leases:
         """The result of a shard is at its sink: holders of the shard are released."""
         if job.shards[shard].phase is Phase.DELIVERED:
             return []
-        rows, maker = stages.releasable_rows(job, shard), job.result_of(shard) or job.shards[shard]
+        rows = stages.releasable_rows(job, shard)
+        maker = job.result_of(shard) or job.shards[shard]
         effects: list[Effect] = []
         for number in rows:
             effects += self.release(job, number, "delivered", now)

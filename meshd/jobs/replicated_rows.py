@@ -118,7 +118,8 @@ class RecordCheck:
             row = read_job_row(b"".join(pieces))
             if row.status is not JobStatus.RUNNING:
                 raise ValueError("the job has ended before it was accepted")
-            self._pieces, self._runs = pieces, len(row.spec.shards) + len(row.copies)
+            self._pieces = pieces
+            self._runs = len(row.spec.shards) + len(row.copies)
         if held and any(held.get(key) != new[key] for key in new if key.startswith(JOB_KEY)):
             raise ValueError("the job differs from the one that was accepted")
 
@@ -150,7 +151,8 @@ def job_row_from(rows: Mapping[str, bytes]) -> JobRow:
 def shards_of(rows: Mapping[str, bytes], row: JobRow, term: Term) -> list[ShardRow]:
     """The shards as a leader of this term finds them: delivered, or waiting for a new lease."""
     waiting = ShardRow(epoch=(max(term, 1) - 1) << TERM_BITS)
-    count, results = len(row.spec.shards) + len(row.copies), results_of(rows, row)
+    count = len(row.spec.shards) + len(row.copies)
+    results = results_of(rows, row)
     return [results.get(index, waiting) for index in range(count)]
 
 

@@ -162,7 +162,8 @@ class JobReplicator:
 
     def take_events(self) -> list[ReplicationEvent]:
         """What has happened since the last call."""
-        events, self._events = self._events, []
+        events = self._events
+        self._events = []
         return events
 
     def is_replicated(self, job: JobId) -> bool:
@@ -233,11 +234,14 @@ class JobReplicator:
                 self._alone[job.name] = (job, now + ALONE_NS)
             return []
         self._alone.pop(job.name, None)
-        rows, effects = job_to_rows(job), self._make_room()
+        rows = job_to_rows(job)
+        effects = self._make_room()
         if not fits_messages(rows) or len(self.replicas) >= REPLICATED_JOBS_MAX:
             return effects
         replica = self._add(job.name)
-        replica.membership.wanted, replica.leads, replica.reported_rows = wanted, True, set(rows)
+        replica.membership.wanted = wanted
+        replica.leads = True
+        replica.reported_rows = set(rows)
         replica.features = features
         replica.accept_by = None if accepted else now + ACCEPT_NS
         first = tuple(others[: wanted - 1])
@@ -423,8 +427,10 @@ class JobReplicator:
         """Tell the coordinator which node leads, and what has been committed."""
         raft = replica.raft
         if replica.leads and not raft.is_leader:
-            replica.leads, replica.accept_by = False, None
-            replica.reported_rows, replica.reported_version = set(), 0
+            replica.leads = False
+            replica.accept_by = None
+            replica.reported_rows = set()
+            replica.reported_version = 0
             self._events.append(LostLeadership(name))
         if not raft.has_committed_in_term or replica.reported_version == raft.hard_state.settled:
             return
@@ -572,7 +578,10 @@ class ReplicatedJob:
     def release_blobs(self) -> list[Effect]:
         """The job needs its blobs here no more."""
         released = [BlobUnwanted(cid) for cid in (*self.kept, *self.fetching)]
-        self.keeps_blobs, self.kept, self.fetching, self.missing = False, {}, {}, {}
+        self.keeps_blobs = False
+        self.kept = {}
+        self.fetching = {}
+        self.missing = {}
         return [*released, *self.drop_checkpoints({*self.checkpoints, *self.arriving})]
 
     # --- checkpoints of its shards --------------------------------------------------------------
@@ -597,7 +606,8 @@ class ReplicatedJob:
 
     def take_checkpoints(self) -> tuple[CheckpointAvailable, ...]:
         """This node leads now: the coordinator keeps what is here whole."""
-        checkpoints, self.checkpoints = tuple(self.checkpoints.values()), {}
+        checkpoints = tuple(self.checkpoints.values())
+        self.checkpoints = {}
         return checkpoints
 
     def drop_checkpoints(self, shards: Iterable[int]) -> list[Effect]:

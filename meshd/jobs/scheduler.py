@@ -139,7 +139,8 @@ class Scheduler:
     # --- what is known --------------------------------------------------------------------------
 
     def view(self) -> SchedulerView:
-        coordinator, runner = self.coordinator, self.runner
+        coordinator = self.coordinator
+        runner = self.runner
         return SchedulerView(
             jobs=coordinator.store.jobs,
             replicas=self.replicator.replicas,
@@ -186,7 +187,9 @@ class Scheduler:
         return [*persisted, *effects, *self.runner.beacon(now, gap_ns)]
 
     def _handle(self, event: Event, now: Instant) -> list[Effect]:
-        coordinator, runner, replicator = self.coordinator, self.runner, self.replicator
+        coordinator = self.coordinator
+        runner = self.runner
+        replicator = self.replicator
         match event:
             case Draining(until=until):
                 return runner.drain(until, now)

@@ -248,7 +248,8 @@ class Services:
         effects: list[Effect] = []
         for key, value in rows:
             if key.startswith(SERVICE_ROW):
-                name, row = key[len(SERVICE_ROW) :], service_rows.decode(value)
+                name = key[len(SERVICE_ROW) :]
+                row = service_rows.decode(value)
                 service = self._services[name] = Service(name, row, now, now, why="restarted")
                 if row.job is not None:
                     self._jobs[row.job] = service
@@ -310,9 +311,11 @@ class Services:
         if view is None or view.row.status is not JobStatus.COMPLETED:
             return self._fail(service, view.row.code if view else "unknown-job", now)
         del self._jobs[row.job]
-        turn, state = row.turn + 1, self._scheduler.sink.result(row.job, 0)
+        turn = row.turn + 1
+        state = self._scheduler.sink.result(row.job, 0)
         service.row = replace(row, turn=turn, state=state, maker=row.job, job=None)
-        service.failures, service.code = 0, ""
+        service.failures = 0
+        service.code = ""
         answered = [
             Note("service-answered", {"service": service.name, "request": request, "turn": turn})
             for request in service.take_answered()
@@ -329,7 +332,8 @@ class Services:
         row = service.row
         if row.node is not None:
             service.excluded[row.node] = now + EXCLUDED_NS
-        service.code, service.why = code, code
+        service.code = code
+        service.why = code
         refused = service.take_refused() if service.failures else None
         if service.failures:  # once may be the node's fault
             pause_ns = min(PAUSE_MAX_NS, LOOK_AGAIN_NS << min(service.failures, 10))
@@ -375,7 +379,8 @@ class Services:
 
     def _prepare_standby(self, service: Service, now: Instant) -> list[Effect]:
         """If the serving satellite leaves soon, the one that stays longest then runs a copy."""
-        serving, region = service.row.node, service.row.spec.placement.region
+        serving = service.row.node
+        region = service.row.spec.placement.region
         if service.standby is not None or serving is None or region is None:
             return []
         leaves_at = self._until(region, serving, now) or now
@@ -401,7 +406,8 @@ class Services:
         return []
 
     def _drop_standby(self, service: Service) -> list[Effect]:
-        standby, service.standby = service.standby, None
+        standby = service.standby
+        service.standby = None
         return [] if standby is None or standby.done else self._drop(standby.job)
 
     # --- the node of a turn ---------------------------------------------------------------------
@@ -417,7 +423,8 @@ class Services:
 
     def _should_still_serve(self, service: Service, now: Instant) -> bool:
         """Whether the last serving node should still be over the region for a turn."""
-        node, region = service.row.node, service.row.spec.placement.region
+        node = service.row.node
+        region = service.row.spec.placement.region
         leaves_at = None if node is None or region is None else self._until(region, node, now)
         return leaves_at is not None and leaves_at >= _turn_end(service, now)
 
@@ -439,7 +446,8 @@ class Services:
 
     def _until(self, region: RegionSpec, node: NodeId, at: Instant) -> Instant | None:
         """How long a satellite that is over a region at an instant stays there."""
-        plan, site = self._router.plan, satellite_site(self._router, node)
+        plan = self._router.plan
+        site = satellite_site(self._router, node)
         if plan is None or site is None:
             return None
         return coverage_of(plan, region).until(site, at)

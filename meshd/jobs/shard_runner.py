@@ -150,7 +150,8 @@ class ShardRunner:
 
     def next_deadline(self) -> Instant | None:
         times = [shard.offer.ends_at for shard in self.held.values()]
-        publish_at, look_at = self.beacon_publisher.publish_at, self.schedule.look_at
+        publish_at = self.beacon_publisher.publish_at
+        look_at = self.schedule.look_at
         others = (publish_at, self._renew_at, self._report_at, look_at, self.supply.next_deadline())
         return min((*times, *(at for at in others if at is not None)), default=None)
 
@@ -160,12 +161,15 @@ class ShardRunner:
         self, scheduler: NodeId, probe: Probe, now: Instant, behind_ns: Duration = 0
     ) -> list[Effect]:
         """Bid when work could start, and hold a slot for it; or say why it would be declined."""
-        code, schedule = self._refusal(scheduler, probe.kind), self.schedule
+        code = self._refusal(scheduler, probe.kind)
+        schedule = self.schedule
         begins = None if code else self.supply.earliest(probe.work_ns, now)
         if begins is None:
-            begins, code = now, code or self.supply.shortage
+            begins = now
+            code = code or self.supply.shortage
         times = () if code else schedule.free_ns(now, probe.priority)
-        free_ns, until = tuple(max(at, begins - now) for at in times), now + probe.hold_ns
+        free_ns = tuple(max(at, begins - now) for at in times)
+        until = now + probe.hold_ns
         if not code and not schedule.hold(
             scheduler, probe.ask, probe.priority, probe.work_ns, until
         ):
@@ -252,7 +256,8 @@ class ShardRunner:
 
     def _on_adopt(self, leader: NodeId, adopt: Adopt, now: Instant) -> list[Effect]:
         """Another node leads the job now: the shard goes on for it, under a new epoch."""
-        before, lease = (adopt.job, adopt.shard, adopt.held), (adopt.job, adopt.shard, adopt.epoch)
+        before = (adopt.job, adopt.shard, adopt.held)
+        lease = (adopt.job, adopt.shard, adopt.epoch)
         shard = self.held.get(before)
         if shard is None or not shard.is_led_by(leader) or adopt.epoch <= adopt.held:
             return [self._messenger.send(leader, Decline(*lease, "not-held"), now)]
@@ -311,7 +316,8 @@ class ShardRunner:
         shard = self.held[lease]
         ran_ns = shard.offer.ran_ns + now - shard.since
         saved = (*shard.saved, CheckpointSaved(*lease, event.state, ran_ns))
-        shard.saved, old = saved[-SAVED_MAX:], saved[:-SAVED_MAX]
+        shard.saved = saved[-SAVED_MAX:]
+        old = saved[:-SAVED_MAX]
         sent = self._messenger.send(shard.scheduler, saved[-1], now)
         return [*(BlobUnwanted(checkpoint.state) for checkpoint in old), sent]
 
@@ -331,7 +337,8 @@ class ShardRunner:
         ended = [lease for lease, shard in self.held.items() if shard.offer.ends_at <= now]
         for lease in ended:
             effects += self._drop(lease, now)
-        power_at, look_at = self.supply.next_deadline(), self.schedule.look_at
+        power_at = self.supply.next_deadline()
+        look_at = self.schedule.look_at
         is_power_due = power_at is not None and power_at <= now
         if is_power_due:
             effects += self._give_back(self.supply.over_budget(now), now)
@@ -416,7 +423,8 @@ class ShardRunner:
         effects: list[Effect] = []
         for lease in self.schedule.start(now, lambda lease: self._affords(lease, now)):
             shard = self.held[lease]
-            shard.state, shard.since = RunState.RUNNING, now
+            shard.state = RunState.RUNNING
+            shard.since = now
             effects.append(shard.run_order())
         return effects
 
@@ -430,9 +438,11 @@ class ShardRunner:
     def _finish(self, lease: Lease, event: ShardFinished, now: Instant) -> list[Effect]:
         """Report how a shard has ended, now or with the rest of its bundle."""
         shard = self.held[lease]
-        shard.state, shard.since = RunState.DONE, now
+        shard.state = RunState.DONE
+        shard.since = now
         self.schedule.end(lease)
-        usage, receipt = self.supply.end(shard.run, now), None
+        usage = self.supply.end(shard.run, now)
+        receipt = None
         if self._receipts is not None:
             receipt = self._receipts.receipt(lease, event, usage, shard.byte_hops, now)
         shard.finished = Finished(
@@ -457,7 +467,9 @@ class ShardRunner:
 
     def _report(self, now: Instant) -> list[Effect]:
         """Report the shards that have ended. A small result goes to the sink ahead of that."""
-        ended, self._unreported, self._report_at = self._unreported, [], None
+        ended = self._unreported
+        self._unreported = []
+        self._report_at = None
         receipts = [receipt for _, receipt, _ in ended if receipt is not None]
         signed = iter(self._receipts.sign(receipts) if receipts and self._receipts else ())
         effects: list[Effect] = []
@@ -465,7 +477,8 @@ class ShardRunner:
             assert shard.finished is not None
             shard.finished = replace(shard.finished, receipt=receipt and next(signed))
             sent = self._messenger.send(shard.scheduler, shard.finished, now)
-            output, sink = shard.finished.output, shard.offer.sink
+            output = shard.finished.output
+            sink = shard.offer.sink
             if output is not None and data is not None and sink not in (None, self._me):
                 effects.append(self._messenger.push(sink, output, data, now))
             effects.append(sent)
@@ -547,7 +560,8 @@ class HeldShard:
         """What it needs, and the node that has it: the scheduler, or the holder of an earlier
         stage.
         """
-        offer, home = self.offer, self.scheduler
+        offer = self.offer
+        home = self.scheduler
         model = [(cid, home) for cid in (offer.model, offer.state) if cid is not None]
         files = [(file.cid, home) for file in offer.files]
         if offer.options is not None:
@@ -569,7 +583,8 @@ class HeldShard:
 
     def transfer_to(self, leader: NodeId, adopt: Adopt) -> None:
         """The same run, for the node that leads the job now."""
-        self.scheduler, self.lost = leader, False
+        self.scheduler = leader
+        self.lost = False
         self.offer = replace(self.offer, epoch=adopt.epoch, guardians=adopt.guardians)
         self.saved = tuple(replace(saved, epoch=adopt.epoch) for saved in self.saved)
         self.finished = self.finished and replace(self.finished, epoch=adopt.epoch)
@@ -582,7 +597,8 @@ class HeldShard:
 
     def run_order(self) -> RunShard:
         """The order for a worker."""
-        offer, speed = self.offer, self.speed
+        offer = self.offer
+        speed = self.speed
         return RunShard(
             run=self.run,
             kind=offer.kind,

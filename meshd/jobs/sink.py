@@ -52,7 +52,8 @@ class Sink:
 
     def on_ready(self, scheduler: NodeId, ready: ResultReady, now: Instant) -> list[Effect]:
         """A scheduler announces a result, and the node that has it."""
-        key, home = (ready.job, ready.result), ready.home or scheduler
+        key = (ready.job, ready.result)
+        home = ready.home or scheduler
         row = self.rows.get(key)
         if row is not None and row.scheduler == home:
             # Another run may have made other bytes: the first result that arrived counts.

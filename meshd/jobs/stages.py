@@ -110,12 +110,12 @@ def offer_of(
     job: ActiveJob, number: int, home: NodeId, lease_ns: Duration, guardians: Members, now: Instant
 ) -> Offer:
     """The offer of a row by its leader, `home`, which has the files of the job."""
-    spec, shard, own = job.row.spec, job.spec_of(number), job.shard_of(number)
-    work, row, awaits_input = (
-        spec.work(shard),
-        job.shards[number],
-        job.watches[number].awaiting_input,
-    )
+    spec = job.row.spec
+    shard = job.spec_of(number)
+    own = job.shard_of(number)
+    work = spec.work(shard)
+    row = job.shards[number]
+    awaits_input = job.watches[number].awaiting_input
     inputs = () if shard.input is None else (Input(shard.input, home),)
     is_compared = len(job.copies[own]) > 1
     return Offer(
@@ -204,9 +204,11 @@ def expect_followers(job: ActiveJob, number: int, now: Instant) -> list[int]:
     """A part of a pipeline has its inputs. Those behind it are expected at the earliest, and are
     returned if their holders should know: a slot that is kept too late goes to other work.
     """
-    told, at = [], now
+    told = []
+    at = now
     for before, follower in pairwise(i for i in job.gangs[number] if i >= number):
-        watch, at = job.watches[follower], at + job.watches[before].work_ns
+        watch = job.watches[follower]
+        at = at + job.watches[before].work_ns
         if watch.awaiting_input and abs(at - watch.begins_at) >= SHIFT_MIN_NS:
             watch.begins_at = at
             told += [follower] if job.shards[follower].phase is Phase.HELD else []

@@ -32,7 +32,8 @@ class WorkStealing:
 
     def maybe_steal(self, now: Instant) -> list[Effect]:
         """Work has ended here. If nothing waits, ask the node whose queue is worth the trip."""
-        schedule, policy = self._runner.schedule, self._runner.policy
+        schedule = self._runner.schedule
+        policy = self._runner.policy
         if schedule.waiting or schedule.running >= schedule.slots or not policy.remote:
             return []
         queues = [
@@ -47,7 +48,8 @@ class WorkStealing:
 
     def on_steal(self, thief: NodeId, steal: Steal, now: Instant) -> list[Effect]:
         """Propose the shard that gains most on the idle node, if one does."""
-        trip_ns, held = self._loads.trip_ns(thief, now), self._runner.held
+        trip_ns = self._loads.trip_ns(thief, now)
+        held = self._runner.held
         lease = self._runner.schedule.stealable(
             steal.speed, 4 * trip_ns, now, lambda lease: held[lease].offer.kind in steal.kinds
         )
@@ -58,8 +60,10 @@ class WorkStealing:
 
 def choose_victim(queues: Iterable[tuple[NodeId, Duration, Duration]]) -> NodeId | None:
     """Of (node, published wait, one-way delay) the node whose shards gain most by moving."""
-    best, gain_ns = None, WAIT_MIN_NS
+    best = None
+    gain_ns = WAIT_MIN_NS
     for node, wait_ns, to_ns in queues:
         if wait_ns - 2 * to_ns > gain_ns:
-            best, gain_ns = node, wait_ns - 2 * to_ns
+            best = node
+            gain_ns = wait_ns - 2 * to_ns
     return best

@@ -52,7 +52,8 @@ class JobStore:
         for key, value in rows:
             if not key.startswith(JOB_ROW):
                 continue
-            name, row = JobId(key[len(JOB_ROW) :]), job_rows.decode(value)
+            name = JobId(key[len(JOB_ROW) :])
+            row = job_rows.decode(value)
             producers = {index for shard in row.spec.shards for index in shard.takes}
             runs = (*range(len(row.spec.shards)), *row.copies)
             shards = [

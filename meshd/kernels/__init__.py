@@ -59,7 +59,8 @@ class Kernel:
 
     def __init__(self, function: Callable[..., Any], options: dict[str, bool]) -> None:
         self.name = f"{function.__module__.rpartition('.')[2]}.{function.__name__}"
-        self._function, self._options = function, options
+        self._function = function
+        self._options = options
 
     @cached_property
     def dispatcher(self) -> Any:

@@ -78,8 +78,11 @@ def _search(
     labels: ArrivalLabels,
 ) -> None:
     """Fill in the labels; `bounds` are the queue and the instant before which all must arrive."""
-    (queue, end), source, target = bounds, query.source, query.target
-    labels.when[source], queue.waiting[source] = query.start, True
+    (queue, end) = bounds
+    source = query.source
+    target = query.target
+    labels.when[source] = query.start
+    queue.waiting[source] = True
     size = push(queue.heap, 0, query.start + queue.left[source], source)
     best = end - 1
     while size > 0 and queue.heap[0, 0] <= best:
@@ -106,13 +109,18 @@ def _take_contacts(
 
     Returns the size of the queue.
     """
-    (site, best), left = at, queue.left
-    now, hops = labels.when[site], labels.hops[site] + 1
-    station, when = graph.station, labels.when
-    absent, dead = corrections.absent, corrections.dead
+    (site, best) = at
+    left = queue.left
+    now = labels.when[site]
+    hops = labels.hops[site] + 1
+    station = graph.station
+    when = labels.when
+    absent = corrections.absent
+    dead = corrections.dead
     spot = spot_at(graph.knots, site, now)
     for arc in range(graph.first[site], graph.first[site + 1]):
-        peer, depart = graph.peer[arc], max(graph.begin[arc], now)
+        peer = graph.peer[arc]
+        depart = max(graph.begin[arc], now)
         sent = depart
         if query.size_bytes > 0:
             sent += sending_ns(query.size_bytes, graph.rate_bps[arc])
@@ -127,8 +135,11 @@ def _take_contacts(
         if dead.size and is_dead(dead, site, peer):
             continue
         again = arrive < when[peer] or hops < labels.hops[peer]
-        when[peer], labels.hops[peer], labels.before[peer] = arrive, hops, site
-        labels.depart[peer], labels.arc[peer] = depart, arc
+        when[peer] = arrive
+        labels.hops[peer] = hops
+        labels.before[peer] = site
+        labels.depart[peer] = depart
+        labels.arc[peer] = arc
         if again:
             queue.waiting[peer] = True
             rank = (arrive - query.start) * _SITE + peer

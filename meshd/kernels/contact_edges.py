@@ -53,7 +53,8 @@ def _margin(
     k = (at - scene.first) // scene.step_ns
     u = (at - scene.first - k * scene.step_ns) / scene.step_ns
     if k == scene.positions.shape[0] - 1:
-        k, u = k - 1, 1.0
+        k = k - 1
+        u = 1.0
     return margin_at(scene, limits, _ends(site_pairs, pair), site_pairs.kind[pair], (k, u))
 
 
@@ -75,7 +76,8 @@ def _peak(
     low, high = span
     for _ in range(_PEAK_STEPS):
         step = int((high - low) * _GOLDEN)
-        left, right = high - step, low + step
+        left = high - step
+        right = low + step
         at_left = sign * _margin(scene, limits, site_pairs, pair, left)
         if at_left >= sign * _margin(scene, limits, site_pairs, pair, right):
             high = right
@@ -122,8 +124,10 @@ def _none() -> int:
 @kernel
 def laser_edge_spans(scene: Scene, limits: LinkConstraints, site_pairs: SitePairs) -> IntArray:
     """The spans of lasers, knot after knot: so the states of a knot stay in the cache."""
-    pairs, count = site_pairs.a.size, _none()
-    spans, samples = np.empty((4 * pairs, 4), np.int64), np.full((3, pairs), -math.inf)
+    pairs = site_pairs.a.size
+    count = _none()
+    spans = np.empty((4 * pairs, 4), np.int64)
+    samples = np.full((3, pairs), -math.inf)
     for k in range(scene.positions.shape[0]):
         spans = _with_room(spans, count, 2 * pairs)
         count = _scan_knot(scene, limits, site_pairs, k, samples, spans, count)
@@ -133,7 +137,8 @@ def laser_edge_spans(scene: Scene, limits: LinkConstraints, site_pairs: SitePair
 @kernel
 def ground_edge_spans(scene: Scene, limits: LinkConstraints, site_pairs: SitePairs) -> IntArray:
     """The spans of satellites over stations, pair by pair."""
-    knots, count = scene.positions.shape[0], _none()
+    knots = scene.positions.shape[0]
+    count = _none()
     spans = np.empty((1024 + 2 * knots, 4), np.int64)
     for pair in range(site_pairs.a.size):
         spans = _with_room(spans, count, 2 * knots)
@@ -191,18 +196,26 @@ def _scan_pair(
     station = b - (scene.positions.shape[1] - scene.zeniths.shape[1])
     rises = limits.sin_elevation >= 0.0 and limits.ground_range_max_km == math.inf
     steps_a_km = 1.0 / scene.pace_km[a] if rises else 0.0
-    k, before, at = 0, -math.inf, -math.inf
+    k = 0
+    before = -math.inf
+    at = -math.inf
     while k < scene.positions.shape[0]:
-        p, q, up = scene.positions[k, a], scene.positions[k, b], scene.zeniths[k, station]
+        p = scene.positions[k, a]
+        q = scene.positions[k, b]
+        up = scene.zeniths[k, station]
         away = (p[0] - q[0], p[1] - q[1], p[2] - q[2])
         below = -dot(away, (up[0], up[1], up[2])) * steps_a_km
         if below > 4.0:
-            before, at, k = -math.inf, -math.inf, k + int(min(below, _KNOTS_MAX)) - 2
+            before = -math.inf
+            at = -math.inf
+            k = k + int(min(below, _KNOTS_MAX)) - 2
             continue
         now = elevation_margin(limits, away, (up[0], up[1], up[2]))
         now = now if math.isfinite(now) else -math.inf
         count = _add(scene, limits, site_pairs, (pair, k), (before, at, now), spans, count)
-        before, at, k = at, now, k + 1
+        before = at
+        at = now
+        k = k + 1
     return count
 
 
@@ -220,7 +233,8 @@ def _add(
 
     Spans, in which a margin changes sign once, are rows (pair, low, high, rising).
     """
-    (pair, k), (before, at, now) = where, margins
+    (pair, k) = where
+    (before, at, now) = margins
     here = scene.first + k * scene.step_ns
     if k > 0 and (at >= 0.0) != (now >= 0.0):
         _note(spans, count, pair, (here - scene.step_ns, here), now >= 0.0)
@@ -238,7 +252,10 @@ def _add(
 
 @part
 def _note(spans: IntArray, row: int, pair: int, span: tuple[int, int], rising: bool) -> None:
-    spans[row, 0], spans[row, 1], spans[row, 2], spans[row, 3] = pair, span[0], span[1], rising
+    spans[row, 0] = pair
+    spans[row, 1] = span[0]
+    spans[row, 2] = span[1]
+    spans[row, 3] = rising
 
 
 @kernel
@@ -255,10 +272,13 @@ def find_edges(
     scene: Scene, limits: LinkConstraints, site_pairs: SitePairs, spans: IntArray
 ) -> ContactEdges:
     """Every edge of every pair over the scene, one in each of the spans."""
-    n, last = site_pairs.a.size, scene.positions.shape[0] - 1
-    open_first, open_last = np.empty(n, dtype=np.int8), np.empty(n, dtype=np.int8)
+    n = site_pairs.a.size
+    last = scene.positions.shape[0] - 1
+    open_first = np.empty(n, dtype=np.int8)
+    open_last = np.empty(n, dtype=np.int8)
     for pair in range(n):
-        ends, kind = _ends(site_pairs, pair), site_pairs.kind[pair]
+        ends = _ends(site_pairs, pair)
+        kind = site_pairs.kind[pair]
         open_first[pair] = margin_at(scene, limits, ends, kind, (0, 0.0)) >= 0.0
         open_last[pair] = margin_at(scene, limits, ends, kind, (last, 0.0)) >= 0.0
     edges = ContactEdges(

@@ -27,7 +27,11 @@ NOBODY = -1
 RING = 32
 """Buckets: a power of two. Few, so that they stay in the cache; long steps go to the heap."""
 
-_NEAR, _LATER, _FULL, _SHORT, _NOW = RING, RING + 1, RING + 2, RING + 3, RING + 4
+_NEAR = RING
+_LATER = RING + 1
+_FULL = RING + 2
+_SHORT = RING + 3
+_NOW = RING + 4
 _PAIR = np.int64(1 << 32)
 
 
@@ -101,7 +105,8 @@ def arrival_search(
     Exact for steps of a nanosecond at least.
     """
     states = corrections.absent.size + graph.stations.size
-    room, links = 64 + states // 8, graph.peer.size + corrections.peer.size + 1
+    room = 64 + states // 8
+    links = graph.peer.size + corrections.peer.size + 1
     labels = ArrivalLabels(
         np.empty(states, np.int64),
         np.empty(states, np.int32),
@@ -141,14 +146,18 @@ def _search(
     labels: ArrivalLabels,
 ) -> None:
     """Fill in the labels, unless the buckets turn out too small or too wide."""
-    buckets, filled, shift = queue.buckets, queue.filled, queue.shift
-    when, sites = labels.when, graph.station.size
+    buckets = queue.buckets
+    filled = queue.filled
+    shift = queue.shift
+    when = labels.when
+    sites = graph.station.size
     current = _start(query, queue, labels)
     while _continues(filled) and current <= _last(graph, corrections, query, when) >> shift:
         if filled[_LATER] > 0:
             current = _recall(queue, when, current)
         filled[_NOW] = current
-        place, taken = current & (RING - 1), 0
+        place = current & (RING - 1)
+        taken = 0
         while taken < filled[place]:
             state = buckets[place, taken]
             taken += 1
@@ -158,7 +167,8 @@ def _search(
                 _take_standing_links(graph, corrections, state, queue, labels)
             if sites > FAR_APART:
                 last = filled[place] - 1
-                soon, later = min(taken + 2, last), min(taken + 7, last)
+                soon = min(taken + 2, last)
+                later = min(taken + 7, last)
                 _prefetch(graph, labels, buckets[place, soon], buckets[place, later])
             if state < sites:
                 _take_contacts(graph, corrections, query, state, queue, labels)
@@ -170,7 +180,9 @@ def _search(
 @part
 def _prefetch(graph: ContactMultigraph, labels: ArrivalLabels, soon: int, later: int) -> None:
     """Prefetch for the next states: the contacts of one, the neighbours of another."""
-    first, peers, sites = graph.first, graph.peer, graph.station.size
+    first = graph.first
+    peers = graph.peer
+    sites = graph.station.size
     if later < sites:
         arc = first[later]
         fetch(peers, arc)
@@ -193,13 +205,19 @@ def _take_contacts(
     labels: ArrivalLabels,
 ) -> None:
     """Steps over the contacts of a site."""
-    peers, begins, when, absent = graph.peer, graph.begin, labels.when, corrections.absent
-    now, hops, dead = when[state], labels.hops[state] + 1, corrections.dead
+    peers = graph.peer
+    begins = graph.begin
+    when = labels.when
+    absent = corrections.absent
+    now = when[state]
+    hops = labels.hops[state] + 1
+    dead = corrections.dead
     spot = spot_at(graph.knots, state, now)
     for arc in range(graph.first[state], graph.first[state + 1]):
         peer = peers[arc]
         to = peer if graph.station[peer] < 0 else absent.size + graph.station[peer]
-        known, begin = when[to], begins[arc]
+        known = when[to]
+        begin = begins[arc]
         if known <= now or begin >= known:
             continue  # without reading more of the contact: most peers are settled
         depart = max(begin, now)
@@ -218,7 +236,8 @@ def _take_contacts(
 
 @inner
 def _start(query: ArrivalQuery, queue: BucketQueue, labels: ArrivalLabels) -> int:
-    labels.when[query.source], labels.hops[query.source] = query.start, 0
+    labels.when[query.source] = query.start
+    labels.hops[query.source] = 0
     labels.before[query.source] = query.source
     current = query.start >> queue.shift
     queue.filled[_NOW] = current
@@ -250,11 +269,14 @@ def _defer(queue: BucketQueue, state: int, arrive: int) -> None:
 @inner
 def _recall(queue: BucketQueue, when: IntArray, current: int) -> int:
     """Move states from the heap into the ring as far as it reaches; returns the next bucket."""
-    later, filled, shift = queue.later, queue.filled, queue.shift
+    later = queue.later
+    filled = queue.filled
+    shift = queue.shift
     if filled[_NEAR] == 0:
         current = later[0, 0] >> shift
     while filled[_LATER] > 0 and later[0, 0] >> shift < current + RING:
-        arrive, state = later[0, 0], later[0, 1]
+        arrive = later[0, 0]
+        state = later[0, 1]
         filled[_LATER] = drop(later, filled[_LATER])
         if when[state] >> shift == arrive >> shift:
             _put(queue.buckets, filled, state, arrive >> shift)
@@ -265,8 +287,11 @@ def _recall(queue: BucketQueue, when: IntArray, current: int) -> int:
 def _improve(labels: ArrivalLabels, queue: BucketQueue, to: int, step: SearchStep) -> None:
     """Label the end of a better step, and queue it if it is not queued there already."""
     known = labels.when[to]
-    labels.when[to], labels.hops[to], labels.before[to] = step.arrive, step.hops, step.state
-    labels.depart[to], labels.arc[to] = step.depart, step.arc
+    labels.when[to] = step.arrive
+    labels.hops[to] = step.hops
+    labels.before[to] = step.state
+    labels.depart[to] = step.depart
+    labels.arc[to] = step.arc
     shift = queue.shift
     bucket = step.arrive >> shift
     if bucket == queue.filled[_NOW] and shift > 0:
@@ -390,10 +415,12 @@ def _take_standing_links(
     labels: ArrivalLabels,
 ) -> None:
     """Steps over the standing links of a state's vertex, which are always open."""
-    vertices, now = corrections.absent.size, labels.when[state]
+    vertices = corrections.absent.size
+    now = labels.when[state]
     vertex = state if state < vertices else graph.stations[state - vertices]
     for arc in range(corrections.first[vertex], corrections.first[vertex + 1]):
-        peer, arrive = corrections.peer[arc], now + corrections.delay_ns[arc]
+        peer = corrections.peer[arc]
+        arrive = now + corrections.delay_ns[arc]
         if corrections.absent[peer] or is_dead(corrections.dead, vertex, peer):
             continue
         step = SearchStep(state, labels.hops[state] + 1, now, arrive, -1 - arc)

@@ -76,12 +76,16 @@ def arcs_by_site(a: SiteArray, b: SiteArray, sites: int) -> tuple[IntArray, Site
         first[b[row] + 1] += 1
     for site in range(sites):
         first[site + 1] += first[site]
-    peer, rows = np.empty(2 * a.size, np.int32), np.empty(2 * a.size, np.int32)
+    peer = np.empty(2 * a.size, np.int32)
+    rows = np.empty(2 * a.size, np.int32)
     free = first[:-1].copy()
     for row in range(a.size):
-        low, high = a[row], b[row]
-        peer[free[low]], rows[free[low]] = high, row
-        peer[free[high]], rows[free[high]] = low, row
+        low = a[row]
+        high = b[row]
+        peer[free[low]] = high
+        rows[free[low]] = row
+        peer[free[high]] = low
+        rows[free[high]] = row
         free[low] += 1
         free[high] += 1
     return first, peer, rows
@@ -90,7 +94,8 @@ def arcs_by_site(a: SiteArray, b: SiteArray, sites: int) -> tuple[IntArray, Site
 @kernel
 def arcs_between(graph: ContactMultigraph, start: int, end: int) -> tuple[IntArray, IntArray]:
     """The arcs whose contacts are open at some time in [start, end), and the first of each site."""
-    first, kept = np.zeros_like(graph.first), np.empty(graph.peer.size, np.int64)
+    first = np.zeros_like(graph.first)
+    kept = np.empty(graph.peer.size, np.int64)
     count = 0
     for site in range(first.size - 1):
         for arc in range(graph.first[site], graph.first[site + 1]):
@@ -109,12 +114,17 @@ def _spot(places: FloatArray, site: int) -> tuple[float, float, float]:
 @kernel
 def snapshot_at(graph: ContactMultigraph, at: int) -> Snapshot:
     """The snapshot of an instant; contacts are open only within the knots."""
-    sites, given, knots = graph.first.size - 1, graph.fixed_ns.size > 0, graph.knots
+    sites = graph.first.size - 1
+    given = graph.fixed_ns.size > 0
+    knots = graph.knots
     inside = knots.first <= at <= knots.first + knots.step_ns * (knots.positions.shape[0] - 1)
     places = places_at(knots, at) if inside and not given else np.empty((0, 3))
-    first, peers = np.zeros(sites + 1, np.int64), np.empty_like(graph.peer)
+    first = np.zeros(sites + 1, np.int64)
+    peers = np.empty_like(graph.peer)
     lengths = np.empty(graph.peer.size, graph.fixed_ns.dtype)
-    count, shortest, longest = 0, 0, 0
+    count = 0
+    shortest = 0
+    longest = 0
     for site in range(sites):
         for arc in range(graph.first[site], graph.first[site + 1]):
             if graph.begin[arc] > at:
@@ -126,7 +136,8 @@ def snapshot_at(graph: ContactMultigraph, at: int) -> Snapshot:
                 length = min(int(graph.fixed_ns[arc]), LONGEST)
             else:
                 length = light_ns(_spot(places, site), _spot(places, peer))
-            peers[count], lengths[count] = peer, length
+            peers[count] = peer
+            lengths[count] = length
             shortest = length if count == 0 else min(shortest, length)
             longest = max(longest, length)
             count += 1

@@ -39,7 +39,9 @@ def push(heap: Heap, size: int, when: int, rank: int) -> int:
 def drop(heap: Heap, size: int) -> int:
     """Remove the first of `size` entries; returns the new size."""
     size -= 1
-    when, rank, place = heap[size, 0], heap[size, 1], 0
+    when = heap[size, 0]
+    rank = heap[size, 1]
+    place = 0
     while 4 * place + 1 < size:
         least = 4 * place + 1
         for other in range(least + 1, min(least + 4, size)):

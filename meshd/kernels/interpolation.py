@@ -77,7 +77,8 @@ def nearest_end(nodes: InterpolationNodes, satellite: int, at: int) -> tuple[int
     for other in range(nodes.of[satellite], nodes.of[satellite + 1]):
         for edge in (nodes.begin[other], nodes.finish[other]):
             if abs(edge - at) < abs(end - at):
-                s, end = other, edge
+                s = other
+                end = edge
     return s, end
 
 
@@ -86,15 +87,23 @@ def turned(position: Any, velocity: Any, along: float, about: float) -> None:
     """Turn a state in its own plane, then about the pole, by angles in radians."""
     px, py, pz = position
     vx, vy, vz = velocity
-    nx, ny, nz = py * vz - pz * vy, pz * vx - px * vz, px * vy - py * vx
+    nx = py * vz - pz * vy
+    ny = pz * vx - px * vz
+    nz = px * vy - py * vx
     size = math.sqrt(nx * nx + ny * ny + nz * nz)
-    nx, ny, nz = nx / size, ny / size, nz / size
-    c, s, ca, sa = math.cos(along), math.sin(along), math.cos(about), math.sin(about)
+    nx = nx / size
+    ny = ny / size
+    nz = nz / size
+    c = math.cos(along)
+    s = math.sin(along)
+    ca = math.cos(about)
+    sa = math.sin(about)
     for vector in (position, velocity):
         x, y, z = vector
         qx = c * x + s * (ny * z - nz * y)
         qy = c * y + s * (nz * x - nx * z)
-        vector[0], vector[1] = ca * qx - sa * qy, sa * qx + ca * qy
+        vector[0] = ca * qx - sa * qy
+        vector[1] = sa * qx + ca * qy
         vector[2] = c * z + s * (nx * y - ny * x)
 
 
@@ -126,9 +135,11 @@ def segment_at(nodes: InterpolationNodes, satellite: int, at: int) -> int:
 @inner
 def window_start(nodes: InterpolationNodes, s: int, at: int) -> int:
     """The first node of a segment's polynomial for an instant: centred, but inside the segment."""
-    low, high = nodes.first[s], nodes.first[s + 1]
+    low = nodes.first[s]
+    high = nodes.first[s + 1]
     n = nodes.window[s]
-    left, right = low, high
+    left = low
+    right = high
     while right - left > 1:  # the last node that is not after `at`
         middle = (left + right) // 2
         if nodes.instants[middle] <= at:
@@ -176,7 +187,9 @@ def hermite(x: Any, rows: Any, position: Any, velocity: Any) -> None:
 @inner
 def basis(x: Any, j: int) -> tuple[float, float, float]:
     """Lagrange's l_j: its value and slope at 0, and its slope at x_j."""
-    value, slope, own = 1.0, 0.0, 0.0
+    value = 1.0
+    slope = 0.0
+    own = 0.0
     for m in range(x.size):
         if m == j:
             continue
@@ -199,8 +212,14 @@ def accumulate_angles(states: Any, angles: Any) -> None:
     """
     angles[0] = 0.0
     for j in range(1, angles.size):
-        ax, ay, az = states[j - 1, 0], states[j - 1, 1], states[j - 1, 2]
-        bx, by, bz = states[j, 0], states[j, 1], states[j, 2]
-        cx, cy, cz = ay * bz - az * by, az * bx - ax * bz, ax * by - ay * bx
+        ax = states[j - 1, 0]
+        ay = states[j - 1, 1]
+        az = states[j - 1, 2]
+        bx = states[j, 0]
+        by = states[j, 1]
+        bz = states[j, 2]
+        cx = ay * bz - az * by
+        cy = az * bx - ax * bz
+        cz = ax * by - ay * bx
         across = math.sqrt(cx * cx + cy * cy + cz * cz)
         angles[j] = angles[j - 1] + math.atan2(across, ax * bx + ay * by + az * bz)

@@ -24,7 +24,9 @@ class PairIntervals(NamedTuple):
 def differing_pairs(one: PairIntervals, other: PairIntervals) -> IntArray:
     """The pair of each interval that is in only one of the two lists, ascending."""
     pairs = np.empty(one.pair.size + other.pair.size, np.int64)
-    count, a, b = 0, 0, 0
+    count = 0
+    a = 0
+    b = 0
     while a < one.pair.size or b < other.pair.size:
         order = _order(one, a, other, b)
         if order != 0:

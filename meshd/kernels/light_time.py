@@ -37,13 +37,18 @@ class TrajectoryKnots(NamedTuple):
 @kernel
 def cubics_from(knots: TrajectoryKnots, begin: int) -> FloatArray:
     """The table of the step from the knot at `begin`, which is not the last."""
-    p, v, h = knots.positions, knots.velocities, knots.step_ns / SECOND
+    p = knots.positions
+    v = knots.velocities
+    h = knots.step_ns / SECOND
     k = (begin - knots.first) // knots.step_ns
     table = np.empty((p.shape[1], 12))
     for site in range(p.shape[1]):
         for axis in range(3):
-            p0, p1 = p[k, site, axis], p[k + 1, site, axis]
-            m0, m1, d = v[k, site, axis] * h, v[k + 1, site, axis] * h, p1 - p0
+            p0 = p[k, site, axis]
+            p1 = p[k + 1, site, axis]
+            m0 = v[k, site, axis] * h
+            m1 = v[k + 1, site, axis] * h
+            d = p1 - p0
             table[site, 4 * axis] = p0
             table[site, 4 * axis + 1] = m0
             table[site, 4 * axis + 2] = 3 * d - 2 * m0 - m1
@@ -94,7 +99,8 @@ def place_at(knots: TrajectoryKnots, site: int, at: int) -> Vector:
 
 @part
 def _between_knots(knots: TrajectoryKnots, site: int, at: int) -> Vector:
-    p, v = knots.positions, knots.velocities
+    p = knots.positions
+    v = knots.velocities
     k = (at - knots.first) // knots.step_ns
     if k == p.shape[0] - 1:
         return p[k, site, 0], p[k, site, 1], p[k, site, 2]
@@ -110,7 +116,9 @@ def _between_knots(knots: TrajectoryKnots, site: int, at: int) -> Vector:
 @part
 def range_km(here: Vector, there: Vector) -> float:
     """Distance of two positions."""
-    dx, dy, dz = there[0] - here[0], there[1] - here[1], there[2] - here[2]
+    dx = there[0] - here[0]
+    dy = there[1] - here[1]
+    dz = there[2] - here[2]
     return math.sqrt(dx * dx + dy * dy + dz * dz)
 
 

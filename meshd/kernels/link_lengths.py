@@ -36,13 +36,18 @@ class LengthBounds(NamedTuple):
 @inner
 def _relative(motion: KnotStates, pair: tuple[int, int], u: float) -> tuple[float, float, float]:
     """Distance of two sites, and sizes of their relative velocity and acceleration."""
-    p, v, h = motion.positions, motion.velocities, motion.step_s
+    p = motion.positions
+    v = motion.velocities
+    h = motion.step_s
     a, b = pair
     range2 = speed2 = pull2 = 0.0
     for axis in range(3):
-        p0, p1 = p[0, b, axis] - p[0, a, axis], p[1, b, axis] - p[1, a, axis]
-        m0, m1 = (v[0, b, axis] - v[0, a, axis]) * h, (v[1, b, axis] - v[1, a, axis]) * h
-        c2, c3 = 3 * (p1 - p0) - 2 * m0 - m1, m0 + m1 - 2 * (p1 - p0)
+        p0 = p[0, b, axis] - p[0, a, axis]
+        p1 = p[1, b, axis] - p[1, a, axis]
+        m0 = (v[0, b, axis] - v[0, a, axis]) * h
+        m1 = (v[1, b, axis] - v[1, a, axis]) * h
+        c2 = 3 * (p1 - p0) - 2 * m0 - m1
+        c3 = m0 + m1 - 2 * (p1 - p0)
         range2 += (p0 + u * (m0 + u * (c2 + u * c3))) ** 2
         speed2 += ((m0 + u * (2 * c2 + 3 * u * c3)) / h) ** 2
         pull2 += ((2 * c2 + 6 * u * c3) / (h * h)) ** 2
@@ -58,7 +63,8 @@ def link_length_bounds(
     Between knots paths are cubics: relative acceleration is straight, so it is greatest at an end;
     speed and length then change by no more than it and the speed allow in half the span.
     """
-    n, half_s = a.size, (span[1] - span[0]) * motion.step_s / 2
+    n = a.size
+    half_s = (span[1] - span[0]) * motion.step_s / 2
     bounds = LengthBounds(
         *(np.empty(n), np.empty(n), np.empty(n), np.empty(n), np.empty(n), np.empty(n))
     )
@@ -68,8 +74,10 @@ def link_length_bounds(
         range1, speed1, pull1 = _relative(motion, pair, span[1])
         pull = max(pull0, pull1)
         speed = max(speed0, speed1) + pull * half_s
-        bounds.begin_km[row], bounds.finish_km[row] = range0, range1
+        bounds.begin_km[row] = range0
+        bounds.finish_km[row] = range1
         bounds.least_km[row] = max(min(range0, range1) - speed * half_s, 0.0)
         bounds.most_km[row] = max(range0, range1) + speed * half_s
-        bounds.speed_km_s[row], bounds.pull_km_s2[row] = speed, pull
+        bounds.speed_km_s[row] = speed
+        bounds.pull_km_s2[row] = pull
     return bounds

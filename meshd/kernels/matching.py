@@ -36,8 +36,11 @@ def match_sides(i: IntArray, j: IntArray, side: ByteArray, free: ByteArray) -> B
     A side that is taken does not become free again, so the second pass has only the pairs that
     failed for being connected. Most are sifted out in bulk, without branches.
     """
-    taken, joined, many = np.zeros(i.size, np.int8), np.empty(i.size, np.int64), 0
-    sides, parent = (ALL_SIDES * (free > 0)).astype(np.int8), np.arange(free.size)
+    taken = np.zeros(i.size, np.int8)
+    joined = np.empty(i.size, np.int64)
+    many = 0
+    sides = (ALL_SIDES * (free > 0)).astype(np.int8)
+    parent = np.arange(free.size)
     some = np.empty(_AT_ONCE, np.int64)
     for begin in range(0, i.size, _AT_ONCE):
         count = 0
@@ -45,7 +48,9 @@ def match_sides(i: IntArray, j: IntArray, side: ByteArray, free: ByteArray) -> B
             some[count] = row
             count += _fits(sides, i[row], j[row], side[row])
         for row in some[:count]:
-            a, b, own = i[row], j[row], side[row]
+            a = i[row]
+            b = j[row]
+            own = side[row]
             if _fits(sides, a, b, own):
                 if _join(parent, a, b):
                     _take(sides, free, a, b, own)
@@ -54,7 +59,9 @@ def match_sides(i: IntArray, j: IntArray, side: ByteArray, free: ByteArray) -> B
                     joined[many] = row
                     many += 1
     for row in joined[:many]:
-        a, b, own = i[row], j[row], side[row]
+        a = i[row]
+        b = j[row]
+        own = side[row]
         if _fits(sides, a, b, own):
             _take(sides, free, a, b, own)
             taken[row] = 1
@@ -65,7 +72,8 @@ def match_sides(i: IntArray, j: IntArray, side: ByteArray, free: ByteArray) -> B
 @kernel
 def _match(i: IntArray, j: IntArray, free: ByteArray, taken: ByteArray) -> None:
     for row in range(i.size):
-        a, b = i[row], j[row]
+        a = i[row]
+        b = j[row]
         # One branch for both: hardly any pair has both ends free, which processors predict well.
         if (free[a] > 0) & (free[b] > 0) and not taken[row]:
             free[a], free[b], taken[row] = free[a] - 1, free[b] - 1, 1
@@ -95,7 +103,8 @@ def _root(parent: IntArray, a: int) -> int:
 @part
 def _join(parent: IntArray, a: int, b: int) -> bool:
     """Join the components of two; False if they are one. The root is the lowest member."""
-    a, b = _root(parent, a), _root(parent, b)
+    a = _root(parent, a)
+    b = _root(parent, b)
     parent[max(a, b)] = min(a, b)
     return a != b
 

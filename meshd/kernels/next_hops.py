@@ -45,7 +45,8 @@ def all_next_hops(snapshot: Snapshot, targets: SiteArray) -> tuple[Table, Table]
     """
     sites = snapshot.first.size - 1
     table = np.full((sites + 1, targets.size), UNREACHED, np.int32)
-    stale, relays = np.zeros(sites, np.bool_), _relays_of(snapshot)
+    stale = np.zeros(sites, np.bool_)
+    relays = _relays_of(snapshot)
     for column in range(targets.size):
         target = targets[column]
         table[target, column] = 0
@@ -66,8 +67,10 @@ def all_next_hops(snapshot: Snapshot, targets: SiteArray) -> tuple[Table, Table]
 def _relays_of(snapshot: Snapshot) -> RelayLinks:
     sites = snapshot.first.size - 1
     room = snapshot.peer.size + 3 * sites
-    first, filled = np.zeros(sites + 1, np.int64), 0
-    peers, lengths = np.full(room, sites, np.int32), np.ones(room, np.int32)
+    first = np.zeros(sites + 1, np.int64)
+    filled = 0
+    peers = np.full(room, sites, np.int32)
+    lengths = np.ones(room, np.int32)
     for site in range(sites):
         begin = filled
         for arc in range(snapshot.first[site], snapshot.first[site + 1]):
@@ -76,9 +79,11 @@ def _relays_of(snapshot: Snapshot) -> RelayLinks:
                 continue
             place = filled
             while place > begin and peers[place - 1] > peer:
-                peers[place], lengths[place] = peers[place - 1], lengths[place - 1]
+                peers[place] = peers[place - 1]
+                lengths[place] = lengths[place - 1]
                 place -= 1
-            peers[place], lengths[place] = peer, snapshot.length_ns[arc]
+            peers[place] = peer
+            lengths[place] = snapshot.length_ns[arc]
             filled += 1
         filled = begin + (filled - begin + 3) // 4 * 4
         first[site + 1] = filled
@@ -98,12 +103,14 @@ def _sweep(
     snapshot: Snapshot, relays: RelayLinks, table: Table, stale: BoolArray, forwards: bool
 ) -> bool:
     """Bring all stale rows up to date, in the order of sites or against it; whether any changed."""
-    sites, changed = stale.size, False
+    sites = stale.size
+    changed = False
     for turn in range(sites):
         site = turn if forwards else sites - 1 - turn
         if not stale[site]:
             continue
-        stale[site], shorter = False, False
+        stale[site] = False
+        shorter = False
         for arc in range(relays.first[site], relays.first[site + 1], 4):
             shorter |= _lower(table, relays, site, arc)
         if shorter:
@@ -115,9 +122,18 @@ def _sweep(
 @part
 def _lower(table: Table, relays: RelayLinks, site: int, arc: int) -> bool:
     """Relax a row over four neighbours; whether that is shorter anywhere."""
-    row, peer, length, shorter = table[site], relays.peer, relays.length, False
-    a, b, c, d = table[peer[arc]], table[peer[arc + 1]], table[peer[arc + 2]], table[peer[arc + 3]]
-    to_a, to_b, to_c, to_d = length[arc], length[arc + 1], length[arc + 2], length[arc + 3]
+    row = table[site]
+    peer = relays.peer
+    length = relays.length
+    shorter = False
+    a = table[peer[arc]]
+    b = table[peer[arc + 1]]
+    c = table[peer[arc + 2]]
+    d = table[peer[arc + 3]]
+    to_a = length[arc]
+    to_b = length[arc + 1]
+    to_c = length[arc + 2]
+    to_d = length[arc + 3]
     for column in range(row.size):
         over = min(np.int32(a[column] + to_a), np.int32(b[column] + to_b))
         over = min(over, min(np.int32(c[column] + to_c), np.int32(d[column] + to_d)))
@@ -149,12 +165,24 @@ def _steps(
 @part
 def _choose(step: Row, table: Table, relays: RelayLinks, site: int, arc: int) -> None:
     """The first of four neighbours that the shortest paths of a row lead over, if one does."""
-    row, peer, length = table[site], relays.peer, relays.length
-    a, b, c, d = table[peer[arc]], table[peer[arc + 1]], table[peer[arc + 2]], table[peer[arc + 3]]
-    to_a, to_b, to_c, to_d = length[arc], length[arc + 1], length[arc + 2], length[arc + 3]
-    at_a, at_b, at_c, at_d = peer[arc], peer[arc + 1], peer[arc + 2], peer[arc + 3]
+    row = table[site]
+    peer = relays.peer
+    length = relays.length
+    a = table[peer[arc]]
+    b = table[peer[arc + 1]]
+    c = table[peer[arc + 2]]
+    d = table[peer[arc + 3]]
+    to_a = length[arc]
+    to_b = length[arc + 1]
+    to_c = length[arc + 2]
+    to_d = length[arc + 3]
+    at_a = peer[arc]
+    at_b = peer[arc + 1]
+    at_c = peer[arc + 2]
+    at_d = peer[arc + 3]
     for column in range(row.size):
-        distance, chosen = row[column], step[column]
+        distance = row[column]
+        chosen = step[column]
         chosen = at_d if np.int32(d[column] + to_d) == distance else chosen
         chosen = at_c if np.int32(c[column] + to_c) == distance else chosen
         chosen = at_b if np.int32(b[column] + to_b) == distance else chosen

@@ -66,16 +66,26 @@ def plane_states(planes: Planes, p: int, since: int, positions: Any, velocities:
     """Fill one plane's rows at one time."""
     node = planes.node[p] + turned(planes.node_rate[p], since)
     start = planes.latitude[p] + turned(planes.latitude_rate[p], since)
-    cn, sn, ci, si = math.cos(node), math.sin(node), planes.cos_i[p], planes.sin_i[p]
-    cb, sb = math.cos(start), math.sin(start)
-    r, turning = planes.radius_km[p], planes.node_rate[p]
+    cn = math.cos(node)
+    sn = math.sin(node)
+    ci = planes.cos_i[p]
+    si = planes.sin_i[p]
+    cb = math.cos(start)
+    sb = math.sin(start)
+    r = planes.radius_km[p]
+    turning = planes.node_rate[p]
     speed = r * planes.latitude_rate[p]
     table = planes.angles[p] - planes.first[p]
     for i in range(planes.first[p], planes.first[p + 1]):
-        cs, ss = planes.cosine[table + i], planes.sine[table + i]
-        cu, su = cb * cs - sb * ss, sb * cs + cb * ss
-        x, y = r * (cn * cu - sn * su * ci), r * (sn * cu + cn * su * ci)
-        positions[i, 0], positions[i, 1], positions[i, 2] = x, y, r * (su * si)
+        cs = planes.cosine[table + i]
+        ss = planes.sine[table + i]
+        cu = cb * cs - sb * ss
+        su = sb * cs + cb * ss
+        x = r * (cn * cu - sn * su * ci)
+        y = r * (sn * cu + cn * su * ci)
+        positions[i, 0] = x
+        positions[i, 1] = y
+        positions[i, 2] = r * (su * si)
         velocities[i, 0] = speed * (-cn * su - sn * cu * ci) - turning * y
         velocities[i, 1] = speed * (-sn * su + cn * cu * ci) + turning * x
         velocities[i, 2] = speed * (cu * si)
@@ -97,24 +107,33 @@ def turned(rate: float, since: int) -> float:
 def elliptic_states(orbits: Ellipses, since: Any, positions: Any, velocities: Any) -> None:
     """As `circular_states`, for ellipses whose perigee turns too; velocity is the derivative."""
     for i in range(orbits.axis_km.size):
-        a, e = orbits.axis_km[i], orbits.eccentricity[i]
-        ci, si = orbits.cos_i[i], orbits.sin_i[i]
+        a = orbits.axis_km[i]
+        e = orbits.eccentricity[i]
+        ci = orbits.cos_i[i]
+        si = orbits.sin_i[i]
         b = a * math.sqrt(1.0 - e * e)
         for k in range(since.size):
             node = orbits.node[i] + turned(orbits.node_rate[i], since[k])
             perigee = orbits.perigee[i] + turned(orbits.perigee_rate[i], since[k])
             mean = (orbits.anomaly[i] + turned(orbits.anomaly_rate[i], since[k])) % TURN
             anomaly = kepler(mean, e)
-            ca, sa = math.cos(anomaly), math.sin(anomaly)
+            ca = math.cos(anomaly)
+            sa = math.sin(anomaly)
             rate = orbits.anomaly_rate[i] / (1.0 - e * ca)
             turn = orbits.perigee_rate[i]
-            cw, sw = math.cos(perigee), math.sin(perigee)
-            cn, sn = math.cos(node), math.sin(node)
+            cw = math.cos(perigee)
+            sw = math.sin(perigee)
+            cn = math.cos(node)
+            sn = math.sin(node)
             # In the orbit's plane, from the node: p along it, q a quarter turn ahead.
-            x, y = a * (ca - e), b * sa
-            p, q = cw * x - sw * y, sw * x + cw * y
-            vx, vy = -a * sa * rate, b * ca * rate
-            vp, vq = cw * vx - sw * vy - turn * q, sw * vx + cw * vy + turn * p
+            x = a * (ca - e)
+            y = b * sa
+            p = cw * x - sw * y
+            q = sw * x + cw * y
+            vx = -a * sa * rate
+            vy = b * ca * rate
+            vp = cw * vx - sw * vy - turn * q
+            vq = sw * vx + cw * vy + turn * p
             positions[k, i, 0] = cn * p - sn * ci * q
             positions[k, i, 1] = sn * p + cn * ci * q
             positions[k, i, 2] = si * q

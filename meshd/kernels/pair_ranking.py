@@ -19,7 +19,10 @@ IntArray: TypeAlias = NDArray[np.int64]
 ByteArray: TypeAlias = NDArray[np.int8]
 KeyArray: TypeAlias = NDArray[np.uint64]
 
-AHEAD, BEHIND, EAST, WEST = 0, 1, 2, 3
+AHEAD = 0
+BEHIND = 1
+EAST = 2
+WEST = 3
 """A satellite's terminals, by the side they look to."""
 
 
@@ -90,12 +93,20 @@ def _row(table: FloatArray, i: int) -> tuple[float, float, float]:
 @inner
 def _angles(orbits: Orbits, i: int, j: int) -> tuple[float, float, float, float, float]:
     """Mean and swing of the cosine, lead and tilt (rad), and whether j's node lies east of i's."""
-    pi, pj = _row(orbits.out, i), _row(orbits.out, j)
-    qi, qj = _row(orbits.along, i), _row(orbits.along, j)
-    pp, qq, pq, qp = dot(pi, pj), dot(qi, qj), dot(pi, qj), dot(qi, pj)
+    pi = _row(orbits.out, i)
+    pj = _row(orbits.out, j)
+    qi = _row(orbits.along, i)
+    qj = _row(orbits.along, j)
+    pp = dot(pi, pj)
+    qq = dot(qi, qj)
+    pq = dot(pi, qj)
+    qp = dot(qi, pj)
     swing = math.sqrt((pp - qq) ** 2 + (pq + qp) ** 2) / 2
-    a, b = _row(orbits.normal, i), _row(orbits.normal, j)
-    x, y, z = a[1] * b[2] - a[2] * b[1], a[2] * b[0] - a[0] * b[2], a[0] * b[1] - a[1] * b[0]
+    a = _row(orbits.normal, i)
+    b = _row(orbits.normal, j)
+    x = a[1] * b[2] - a[2] * b[1]
+    y = a[2] * b[0] - a[0] * b[2]
+    z = a[0] * b[1] - a[1] * b[0]
     return (pp + qq) / 2, swing, (qp - pq) / 2, math.sqrt(x * x + y * y + z * z), z
 
 
@@ -108,8 +119,10 @@ def _depth(radius_km: float, grazing_km: float) -> float:
 def _lasts(orbits: Orbits, criteria: PairCriteria, i: int, j: int) -> bool:
     """Whether a pair stays in view, within range and slow enough all around the orbit."""
     mean, swing, _, _, _ = _angles(orbits, i, j)
-    ri, rj = orbits.radius_km[i], orbits.radius_km[j]
-    squares, product = ri * ri + rj * rj, 2 * ri * rj
+    ri = orbits.radius_km[i]
+    rj = orbits.radius_km[j]
+    squares = ri * ri + rj * rj
+    product = 2 * ri * rj
     range_km = math.sqrt(max(squares - product * mean, 0.0))
     if range_km > criteria.mean_range_max_km:
         return False
@@ -129,13 +142,16 @@ def _lasts(orbits: Orbits, criteria: PairCriteria, i: int, j: int) -> bool:
 def _rank(orbits: Orbits, criteria: PairCriteria, i: int, j: int) -> tuple[int, int]:
     """A pair's place before ties (drift class, then how far from best), and i's side for j."""
     mean, _, lead, tilt, east = _angles(orbits, i, j)
-    ri, rj = orbits.radius_km[i], orbits.radius_km[j]
+    ri = orbits.radius_km[i]
+    rj = orbits.radius_km[j]
     range_km = math.sqrt(max(ri * ri + rj * rj - 2 * ri * rj * mean, 0.0))
     aside = tilt > abs(lead)
     if aside:
-        side, off = EAST if east > 0 else WEST, abs(range_km - criteria.side_km) + abs(lead) * ri
+        side = EAST if east > 0 else WEST
+        off = abs(range_km - criteria.side_km) + abs(lead) * ri
     else:
-        side, off = AHEAD if lead > 0 else BEHIND, abs(range_km - criteria.ring_km) + tilt * ri
+        side = AHEAD if lead > 0 else BEHIND
+        off = abs(range_km - criteria.ring_km) + tilt * ri
     km_h = abs(orbits.motion_rad_s[i] - orbits.motion_rad_s[j]) * ri * 3_600
     grade = 0 if km_h < criteria.slow_km_h else 1 if km_h < criteria.quick_km_h else 2
     return (grade << 16) + int(off / criteria.bin_km), side
@@ -174,7 +190,9 @@ def rank_pairs(
             tie = mix(i[row], j[row])
             phase = int(tie % np.uint64(phases))
             rank, side = _rank(_at(references, phase), criteria, i[row], j[row])
-            ranked.i[kept], ranked.j[kept], ranked.side[kept] = i[row], j[row], side
+            ranked.i[kept] = i[row]
+            ranked.j[kept] = j[row]
+            ranked.side[kept] = side
             ranked.key[kept] = (np.uint64(rank) << np.uint64(40)) | (tie >> np.uint64(24))
             kept += 1
     return RankedPairs(ranked.i[:kept], ranked.j[:kept], ranked.key[:kept], ranked.side[:kept])
@@ -193,14 +211,16 @@ def replaced(old: RankedPairs, satellite: int, new: RankedPairs) -> RankedPairs:
         np.empty(size, np.uint64),
         np.empty(size, np.int8),
     )
-    kept, at = 0, 0
+    kept = 0
+    at = 0
     for row in range(old.i.size + 1):
         last = row == old.i.size
         if not last and (old.i[row] == satellite or old.j[row] == satellite):
             continue
         while at < new.i.size and (last or _before(new, at, old, row)):
             _copy(ranked, kept, new, at)
-            kept, at = kept + 1, at + 1
+            kept = kept + 1
+            at = at + 1
         if not last:
             _copy(ranked, kept, old, row)
             kept += 1
@@ -216,5 +236,7 @@ def _before(one: RankedPairs, a: int, other: RankedPairs, b: int) -> bool:
 
 @part
 def _copy(ranked: RankedPairs, to: int, source: RankedPairs, row: int) -> None:
-    ranked.i[to], ranked.j[to] = source.i[row], source.j[row]
-    ranked.key[to], ranked.side[to] = source.key[row], source.side[row]
+    ranked.i[to] = source.i[row]
+    ranked.j[to] = source.j[row]
+    ranked.key[to] = source.key[row]
+    ranked.side[to] = source.side[row]

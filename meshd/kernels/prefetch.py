@@ -22,12 +22,14 @@ def _fetch(_context: Any, array: Any, index: Any) -> Any:
     locate: Callable[..., Any] = cgutils.get_item_pointer
 
     def generate(context: Any, builder: Any, signature: Any, arguments: Any) -> Any:
-        kind, place = signature.args[0], arguments[1]
+        kind = signature.args[0]
+        place = arguments[1]
         column = context.make_array(kind)(context, builder, arguments[0])
         place = context.cast(builder, place, signature.args[1], types.intp)
         places = [place] + [cgutils.intp_t(0)] * (kind.ndim - 1)
         entry = locate(context, builder, kind, column, places, wraparound=False)
-        byte, number = ir.IntType(8).as_pointer(), ir.IntType(32)
+        byte = ir.IntType(8).as_pointer()
+        number = ir.IntType(32)
         shape = ir.FunctionType(ir.VoidType(), [byte, number, number, number])
         hint = builder.module.declare_intrinsic("llvm.prefetch", [byte], shape)
         entry = builder.bitcast(entry, byte)

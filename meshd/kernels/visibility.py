@@ -20,7 +20,9 @@ Vector: TypeAlias = tuple[float, float, float]
 
 EARTH_TURN_RAD_S = 7.292115e-5  # WGS 84
 
-IN_PLANE, CROSS, GROUND = 0, 1, 2
+IN_PLANE = 0
+CROSS = 1
+GROUND = 2
 """Kinds of pair: a laser along a plane, a laser between planes, a satellite and a station."""
 
 
@@ -61,13 +63,19 @@ def ground_steps_km(positions: FloatArray, step_s: float) -> FloatArray:
     some knot.
     """
     sites = positions.shape[1]
-    moved2, out2, all2 = np.zeros(sites), np.zeros(sites), np.zeros(sites)
+    moved2 = np.zeros(sites)
+    out2 = np.zeros(sites)
+    all2 = np.zeros(sites)
     for k in range(1, positions.shape[0]):
         for site in range(sites):
-            p, q = positions[k - 1, site], positions[k, site]
-            x, y, z = q[0] - p[0], q[1] - p[1], q[2] - p[2]
+            p = positions[k - 1, site]
+            q = positions[k, site]
+            x = q[0] - p[0]
+            y = q[1] - p[1]
+            z = q[2] - p[2]
             step2 = x * x + y * y + z * z
-            moved2[site], all2[site] = max(moved2[site], step2), all2[site] + step2
+            moved2[site] = max(moved2[site], step2)
+            all2[site] = all2[site] + step2
             out2[site] = max(out2[site], q[0] * q[0] + q[1] * q[1])
     furthest = np.sqrt(moved2) + EARTH_TURN_RAD_S * step_s * np.sqrt(out2)
     furthest[~np.isfinite(all2)] = np.inf  # NaN stays in a sum
@@ -87,20 +95,25 @@ def minus(a: Vector, b: Vector) -> Vector:
 @part
 def along(p0: float, p1: float, v0: float, v1: float, u: float, h: float) -> float:
     """The cubic through two knots, as `Trajectory` has it."""
-    m0, m1, d = v0 * h, v1 * h, p1 - p0
+    m0 = v0 * h
+    m1 = v1 * h
+    d = p1 - p0
     return p0 + u * (m0 + u * ((3 * d - 2 * m0 - m1) + u * (m0 + m1 - 2 * d)))
 
 
 @inner
 def _speed(p0: float, p1: float, v0: float, v1: float, u: float, h: float) -> float:
-    m0, m1, d = v0 * h, v1 * h, p1 - p0
+    m0 = v0 * h
+    m1 = v1 * h
+    d = p1 - p0
     return (m0 + u * (2 * (3 * d - 2 * m0 - m1) + 3 * u * (m0 + m1 - 2 * d))) / h
 
 
 @inner
 def place(scene: Scene, site: int, k: int, u: float) -> Vector:
     """Position of a site (km) a part `u` of a step after knot `k`."""
-    p, v = scene.positions, scene.velocities
+    p = scene.positions
+    v = scene.velocities
     if u == 0.0:
         return p[k, site, 0], p[k, site, 1], p[k, site, 2]
     h = scene.step_ns / 1_000_000_000
@@ -114,7 +127,8 @@ def place(scene: Scene, site: int, k: int, u: float) -> Vector:
 @inner
 def motion(scene: Scene, site: int, k: int, u: float) -> Vector:
     """Velocity of a site (km/s), the slope of `place`."""
-    p, v = scene.positions, scene.velocities
+    p = scene.positions
+    v = scene.velocities
     if u == 0.0:
         return v[k, site, 0], v[k, site, 1], v[k, site, 2]
     h = scene.step_ns / 1_000_000_000
@@ -128,14 +142,17 @@ def motion(scene: Scene, site: int, k: int, u: float) -> Vector:
 @inner
 def _between(table: FloatArray, row: int, k: int, u: float) -> Vector:
     """A slow unit vector between knots, turning about the Earth's axis: its height stays."""
-    x, y, z = table[k, row, 0], table[k, row, 1], table[k, row, 2]
+    x = table[k, row, 0]
+    y = table[k, row, 1]
+    z = table[k, row, 2]
     if u != 0.0:
         across = x * x + y * y
         x += u * (table[k + 1, row, 0] - x)
         y += u * (table[k + 1, row, 1] - y)
         z += u * (table[k + 1, row, 2] - z)
         stretch = math.sqrt(across / (x * x + y * y)) if across > 0.0 else 1.0
-        x, y = x * stretch, y * stretch
+        x = x * stretch
+        y = y * stretch
     return x, y, z
 
 
@@ -159,9 +176,12 @@ def _laser(
     when: tuple[int, float],
 ) -> float:
     k, u = when
-    p, q = place(scene, ends[0], k, u), place(scene, ends[1], k, u)
+    p = place(scene, ends[0], k, u)
+    q = place(scene, ends[1], k, u)
     away = minus(q, p)
-    range2, p2, pa = dot(away, away), dot(p, p), dot(p, away)
+    range2 = dot(away, away)
+    p2 = dot(p, p)
+    pa = dot(p, away)
     along = min(max(-pa / range2, 0.0), 1.0)
     nearest2 = p2 + along * (2 * pa + along * range2)
     margin = math.sqrt(max(nearest2, 0.0)) - limits.grazing_radius_km

@@ -81,7 +81,8 @@ class Letters:
         if isinstance(message, Receipt):
             return self.outbox.on_receipt(arrived.source, message, now)
         assert isinstance(message, Letter)
-        code, effects = self._blocked, list[Effect]()
+        code = self._blocked
+        effects = list[Effect]()
         if not code:
             code, effects = self.mailbox.receive(arrived.source, message, now)
         if not code:

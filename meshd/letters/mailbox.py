@@ -177,7 +177,8 @@ class Mailbox:
 
     def _admit_next(self, stream: Stream, now: Instant) -> list[Effect]:
         """Number the letters of a stream that may be read now."""
-        early, effects = self._early[stream], list[Effect]()
+        early = self._early[stream]
+        effects = list[Effect]()
         for number in sorted(early):
             letter = early[number].letter
             if letter.after > self._last_read.get(stream, 0) and letter.gap_until > now:

@@ -195,18 +195,21 @@ class LetterOutbox:
     # --- one letter -------------------------------------------------------------------------------
 
     def _send(self, sending: LetterInTransit, now: Instant) -> list[Effect]:
-        letter, destination = sending.posted.letter, sending.posted.destination
+        letter = sending.posted.letter
+        destination = sending.posted.destination
         if letter.expires_at <= now < sending.awaited_until:
             self._sending[letter.id] = replace(sending, wake_at=sending.awaited_until, lost=False)
             return []
         if letter.expires_at <= now:
             return self._settle(sending, "expired")
         self._forget_packet(sending)
-        packet, tries = self._ids.next(now), sending.tries + 1
+        packet = self._ids.next(now)
+        tries = sending.tries + 1
         round_trip = self._router.round_trip(destination, now)
         there, back = (way.arrive for way in round_trip) if round_trip else (now, now)
         late_at = back + (RECEIPT_MARGIN_NS << min(tries - 1, PATIENCE_DOUBLINGS_MAX))
-        receipt_due, awaited_until = min(late_at, letter.expires_at), sending.awaited_until
+        receipt_due = min(late_at, letter.expires_at)
+        awaited_until = sending.awaited_until
         if self._revision >= 2 and there < letter.expires_at and back > now + SECOND:
             awaited_until = max(awaited_until, late_at)
         wake_at = min(receipt_due, now + REVIEW_NS)

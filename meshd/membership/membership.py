@@ -253,7 +253,8 @@ class Membership:
     def _on_presence(
         self, node: NodeId, presence: Presence, issued_at: Instant, now: Instant
     ) -> list[Effect]:
-        before, self._epochs[node] = self._epoch(node), issued_at
+        before = self._epoch(node)
+        self._epochs[node] = issued_at
         if node == self._me:
             self._presence = presence
             if before is not None and before != issued_at:
@@ -318,7 +319,8 @@ class Membership:
         return effects
 
     def _review(self, node: NodeId, now: Instant) -> list[Effect]:
-        before, verdict = self._verdicts.get(node), self._new_verdict(node, now)
+        before = self._verdicts.get(node)
+        verdict = self._new_verdict(node, now)
         if verdict == before:
             return []
         if verdict is None:

@@ -24,7 +24,8 @@ class Suspicions:
 
     def update(self, author: NodeId, report: SuspicionReport, issued_at: Instant) -> list[int]:
         """Replace the report of an author; returns the tags in the new one and the old one."""
-        old, new = self._by_author.pop(author, {}), {d.peer: d.epoch for d in report.peers}
+        old = self._by_author.pop(author, {})
+        new = {d.peer: d.epoch for d in report.peers}
         for tag in old:
             if tag not in new:
                 del self._by_suspect[tag][author]

@@ -109,13 +109,15 @@ class Checkpoint:
     """Reads weights one at a time. All its errors are InputError "bad-model"."""
 
     def __init__(self, folder: Path, config: DecoderConfig, files: dict[str, Any]) -> None:
-        self.folder, self.config = folder, config
+        self.folder = folder
+        self.config = config
         self._files = files
         """By the name of each tensor."""
 
     @classmethod
     def from_folder(cls, folder: Path, stack: ExitStack) -> Checkpoint:
-        config, files = _read_config(folder / "config.json"), dict[str, Any]()
+        config = _read_config(folder / "config.json")
+        files = dict[str, Any]()
         for path in sorted(folder.glob("model*.safetensors")) or sorted(
             folder.glob("*.safetensors")
         ):

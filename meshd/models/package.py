@@ -39,7 +39,8 @@ class ModelPackage:
 def package_onnx(path: Path) -> ModelPackage:
     """Raises InputError "bad-model", "missing-file" or "file-too-large"."""
     Content.of(path)
-    packed, session = pack_model_file(path), inspect_model_file(path)
+    packed = pack_model_file(path)
+    session = inspect_model_file(path)
     if max(packed.model.size, packed.weights.size) > BLOB_BYTES_MAX:
         message = f"{path} has {packed.size:,} bytes; a served model has {BLOB_BYTES_MAX:,} at most"
         raise InputError("file-too-large", message)
@@ -66,14 +67,18 @@ def package_decoder(
 
     with ExitStack() as stack:
         checkpoint = Checkpoint.from_folder(folder, stack)
-        config, vocabulary, blobs = checkpoint.config, checkpoint.vocabulary(), BlobSet()
+        config = checkpoint.config
+        vocabulary = checkpoint.vocabulary()
+        blobs = BlobSet()
         ChatText(vocabulary).encode([{"role": "user", "content": "Hello"}])
-        layers, longest = config.num_hidden_layers, min(config.context_max, CONTEXT_MAX)
+        layers = config.num_hidden_layers
+        longest = min(config.context_max, CONTEXT_MAX)
         context = context or min(CONTEXT, longest)
         if context > longest:
             raise InputError("bad-model", f"this model has a context of {longest:,} tokens at most")
         size = checkpoint.parameters * (4 if bits == 32 else (bits + 1) / 8)
-        spans, parts = _spans(layers, stages, size), list[tuple[str, None]]()
+        spans = _spans(layers, stages, size)
+        parts = list[tuple[str, None]]()
         for stage, span in enumerate(spans):
             path = scratch / f"stage-{stage}.onnx"
             if path.write_bytes(StageGraph(checkpoint, bits, context).build(span)) > BLOB_BYTES_MAX:

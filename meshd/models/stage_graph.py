@@ -27,15 +27,18 @@ class StageGraph:
     """One stage. `bits` is 32, 8 or 4 for a weight."""
 
     def __init__(self, checkpoint: Checkpoint, bits: int, context: int) -> None:
-        self._checkpoint, self._config = checkpoint, checkpoint.config
-        self._bits, self._context = bits, context
+        self._checkpoint = checkpoint
+        self._config = checkpoint.config
+        self._bits = bits
+        self._context = context
         self._is_gpt2 = checkpoint.config.model_type == "gpt2"
         self._table = "wte.weight" if self._is_gpt2 else "embed_tokens.weight"
         self._nodes: list[Any] = []
         self._weights: dict[str, Array] = {}
 
     def build(self, layers: range) -> bytes:
-        config, floats = self._config, TensorProto.FLOAT
+        config = self._config
+        floats = TensorProto.FLOAT
         hidden = [1, "tokens", config.hidden_size]
         inputs: list[Any] = [("last", TensorProto.INT32, [1]), ("total", TensorProto.INT32, [])]
         outputs: list[Any] = []
@@ -131,7 +134,8 @@ class StageGraph:
         return "cos", "sin"
 
     def _norm(self, x: str, name: str) -> str:
-        scale, epsilon = self._weight(name + ".weight"), self._config.rms_norm_eps
+        scale = self._weight(name + ".weight")
+        epsilon = self._config.rms_norm_eps
         if self._is_gpt2:
             bias = self._weight(name + ".bias")
             return self._op("LayerNormalization", x, scale, bias, epsilon=epsilon)
@@ -186,7 +190,8 @@ def _quantised(weight: Array, bits: int) -> tuple[Array, Array]:
 def rotary_frequencies(config: DecoderConfig) -> Array:
     """Radians a token for each pair of a head. Raises InputError "bad-model"."""
     rope = config.rope_parameters or config.rope_scaling or {}
-    base, size = rope.get("rope_theta", config.rope_theta), config.head_size
+    base = rope.get("rope_theta", config.rope_theta)
+    size = config.head_size
     plain: Array = base ** -(np.arange(0, size, 2) / size)
     kind = rope.get("rope_type", rope.get("type", "default"))
     try:
@@ -196,7 +201,8 @@ def rotary_frequencies(config: DecoderConfig) -> Array:
             return plain / float(rope["factor"])
         if kind == "llama3":  # slow pairs are stretched, fast ones stay, those between are mixed
             turns = plain * rope["original_max_position_embeddings"] / (2 * math.pi)
-            low, high = rope["low_freq_factor"], rope["high_freq_factor"]
+            low = rope["low_freq_factor"]
+            high = rope["high_freq_factor"]
             kept = np.clip((turns - low) / (high - low), 0, 1)
             return np.asarray(plain * (kept + (1 - kept) / rope["factor"]))
     except KeyError as error:

@@ -118,7 +118,8 @@ class Auction:
         """Each lot that was left, in that order, and the row that is to have it: where its result
         is at the sink first, unless another result will be later anyway.
         """
-        table, lots = self.candidates, self.lots
+        table = self.candidates
+        lots = self.lots
         places = self._places() if self.bids else from_beacons(table, len(lots))
         has_refusals = any(lot.refused for lot in lots)
         rows = {node: row for row, node in enumerate(table.nodes)} if has_refusals else {}
@@ -143,15 +144,19 @@ class Auction:
         A node that was not probed is taken to be worse than published by the largest lot. One that
         is still to answer may turn out to be as published; once it is too late it gets nothing.
         """
-        table, since_ns = self.candidates, self.decided_at - self.asked_at
+        table = self.candidates
+        since_ns = self.decided_at - self.asked_at
         doubt_ns = max(lot.work_ns for lot in self.lots)
-        wait, free = table.wait_ns + doubt_ns, np.minimum(table.free, len(self.lots))
-        speed, begin = table.speed.copy(), np.zeros(len(wait), np.int64)
+        wait = table.wait_ns + doubt_ns
+        free = np.minimum(table.free, len(self.lots))
+        speed = table.speed.copy()
+        begin = np.zeros(len(wait), np.int64)
         known: dict[int, list[int]] = {}
         for row in self.silent:
             answers_ns = max(0, 2 * int(table.to_ns[row]) - since_ns)
             begin[row] = answers_ns
-            first_ns, slots = int(table.wait_ns[row]) + answers_ns, int(free[row])
+            first_ns = int(table.wait_ns[row]) + answers_ns
+            slots = int(free[row])
             known[row] = [first_ns] * slots if self.awaits(row) else []
         for row, bid in self.bids.items():
             probed_ns = int(table.to_ns[row]) - since_ns
@@ -170,7 +175,9 @@ class Auction:
         """Whether the bid that has just come can be better than the one that lots wait for."""
         if self.best_expected is None or self.best_expected[0] == row or not self.silent:
             return True
-        table, bid, lot = self.candidates, self.bids[row], self.lots[self.left[0]]
+        table = self.candidates
+        bid = self.bids[row]
+        lot = self.lots[self.left[0]]
         if not bid.free_ns:
             return False
         free_at = self.asked_at + int(table.to_ns[row]) + bid.free_ns[0]
@@ -236,9 +243,11 @@ class Auctioneer:
         row = auction.asked[source]
         if row not in auction.silent:
             return
-        auction.bids[row], auction.decided_at = bid, now
+        auction.bids[row] = bid
+        auction.decided_at = now
         if bid.behind_ns:
-            queue, to_ns = auction.candidates.queue_ns.copy(), int(auction.candidates.to_ns[row])
+            queue = auction.candidates.queue_ns.copy()
+            to_ns = int(auction.candidates.to_ns[row])
             queue[row] = max(queue[row], to_ns + bid.behind_ns)
             auction.candidates = auction.candidates._replace(queue_ns=queue)
         auction.silent.discard(row)
@@ -252,7 +261,8 @@ class Auctioneer:
 
     def take_results(self) -> list[Auction]:
         """What was assigned since the last call: each auction as it stood then."""
-        decided, self._decided = self._decided, []
+        decided = self._decided
+        self._decided = []
         return decided
 
     # --- one auction ----------------------------------------------------------------------------
@@ -270,7 +280,8 @@ class Auctioneer:
         low_ns, high_ns = SPREAD_WORK_NS
         spread = round(SPREAD * min(max(largest_ns, low_ns), high_ns))
         chance = np.frombuffer(self._rng.randbytes(2 * near), np.uint16) & 4095
-        luck, count = spread * _LUCK[chance] >> 10, _probe_count(lots)
+        luck = spread * _LUCK[chance] >> 10
+        count = _probe_count(lots)
         drawn = _first_rows(ends[:near], luck, count)
         if largest_ns >= SHORT_NS and len(lots) > 1:
             kept = drawn[: max(PROBES_A_SHARD, count // 2)]
@@ -290,10 +301,14 @@ class Auctioneer:
         """Each lot to where its result is at the sink first, until that is a node that is still to
         answer; the rest of the auction, if any is left.
         """
-        table, now, earlier = auction.candidates, auction.decided_at, list(auction.earlier)
+        table = auction.candidates
+        now = auction.decided_at
+        earlier = list(auction.earlier)
         if table.between_ns is not None and auction.silent and now < auction.until:
             return auction  # all parts of a pipeline at once, by all answers
-        queue, room, expected = table.queue_ns, table.room.copy(), None
+        queue = table.queue_ns
+        room = table.room.copy()
+        expected = None
         last_at = auction.last_at
         for index, ends, row in auction.rounds():
             if row is None:

@@ -92,7 +92,8 @@ class ResourceBroker:
                 table = self.transfer_costs.with_link_costs(table, now)
             if request.gangs:
                 table = table._replace(between_ns=self._loads.delay_between(table, now))
-            kind, priority = request.work.kind, request.spec.priority
+            kind = request.work.kind
+            priority = request.spec.priority
             for node, probe in self._auctioneer.open(part, lots, table, now, kind, priority):
                 haul_bytes = 0 if has_inputs else None
                 effects.append(self._messenger.send(node, probe, now, haul_bytes))
@@ -117,7 +118,8 @@ class ResourceBroker:
         request: PlacementRequest = auction.subject
         placements = []
         for index, node in auction.nodes.items():
-            shard, lot = request.shards[index], auction.lots[index]
+            shard = request.shards[index]
+            lot = auction.lots[index]
             self._explanations.pop((request.job, shard), None)
             self._explanations[request.job, shard] = (auction, index)
             if len(self._explanations) > EXPLANATIONS_MAX:
@@ -144,7 +146,8 @@ class ResourceBroker:
             gang = request.gangs.get(shard)
             spec = request.spec
             work = request.work if gang is None else spec.work(spec.shards[shard])
-            own, refused = request.own.get(shard, USUAL), request.declined.get(shard, ())
+            own = request.own.get(shard, USUAL)
+            refused = request.declined.get(shard, ())
             lots.append(self.lot(work, own, refused, gang))
         return lots
 

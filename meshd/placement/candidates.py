@@ -139,7 +139,8 @@ class CandidateColumns:
 
     def take(self, rows: Longs) -> CandidateColumns:
         """The candidates of these rows alone."""
-        nodes, lights = [self.nodes[row] for row in rows], [self.lights[row] for row in rows]
+        nodes = [self.nodes[row] for row in rows]
+        lights = [self.lights[row] for row in rows]
         return CandidateColumns(nodes, self.numbers[:, rows], self.speed[rows], lights)
 
     def replace(self, rows: list[int], new: CandidateColumns) -> CandidateColumns:
@@ -147,9 +148,11 @@ class CandidateColumns:
         columns = CandidateColumns(
             self.nodes[:], self.numbers.copy(), self.speed.copy(), self.lights[:]
         )
-        columns.numbers[:, rows], columns.speed[rows] = new.numbers, new.speed
+        columns.numbers[:, rows] = new.numbers
+        columns.speed[rows] = new.speed
         for place, row in enumerate(rows):
-            columns.nodes[row], columns.lights[row] = new.nodes[place], new.lights[place]
+            columns.nodes[row] = new.nodes[place]
+            columns.lights[row] = new.lights[place]
         return columns
 
 
@@ -193,7 +196,8 @@ class CandidateCache:
         )
 
     def _update(self, candidates: list[Candidate]) -> None:
-        last, self._candidates = self._candidates, candidates
+        last = self._candidates
+        self._candidates = candidates
         if len(last) != len(candidates):
             self._columns = CandidateColumns.of(candidates)
             return

@@ -72,7 +72,8 @@ class PlacementConstraints:
         heapq.heapify(queue)
         shards_of: dict[object, list[int]] = {}
         for shard in request.shards:
-            declined, passed = set(request.declined.get(shard, ())), []
+            declined = set(request.declined.get(shard, ()))
+            passed = []
             while queue and declined.issuperset(c.node for c in groups[queue[0][2]]):
                 passed.append(heapq.heappop(queue))
             if queue:
@@ -165,7 +166,8 @@ class PlacementConstraints:
         return check
 
     def _accelerator(self, name: str) -> Check:
-        wanted, reason = frozenset([ACCELERATOR + name]), f"it has no accelerator {name!r}"
+        wanted = frozenset([ACCELERATOR + name])
+        reason = f"it has no accelerator {name!r}"
         return lambda node, start, end: (
             reason if missing_features(self._router, node, wanted) else ""
         )
@@ -236,7 +238,8 @@ def missing_features(router: Router, node: NodeId, wanted: frozenset[str]) -> fr
 
 def plane_of(router: Router, node: NodeId) -> NodeId | int:
     """The orbital plane of a node; where none is known, or it is on the ground, the node itself."""
-    plan, site = router.plan, router.site(node)
+    plan = router.plan
+    site = router.site(node)
     plane = -1 if plan is None or site is None else orbital_planes(plan)[site]
     return node if plane < 0 else plane
 

@@ -24,7 +24,8 @@ part of all slots that are idle: where many are, the fast ones are not scarce, a
 wrong.
 """
 
-WORTH, CARE = 2, 3
+WORTH = 2
+CARE = 3
 """Where there is time, a slot counts by so much of the work for each unit of its speed, and what a
 run costs a battery or a radiator counts so many times."""
 
@@ -47,10 +48,15 @@ class EarliestFinish:
         since_ns: Duration = 0,
         known: Mapping[int, list[int]] | None = None,
     ) -> None:
-        self.speed, self.after_ns, self._cost_ns = speed, table.after_ns, table.cost_ns
-        self._wait, self._free, self._known = wait_ns, free, dict(known or {})
+        self.speed = speed
+        self.after_ns = table.after_ns
+        self._cost_ns = table.cost_ns
+        self._wait = wait_ns
+        self._free = free
+        self._known = dict(known or {})
         self._ready = table.ready_ns + begin_ns
-        self._over, self._ns_a_byte = table.over, table.ns_a_byte
+        self._over = table.over
+        self._ns_a_byte = table.ns_a_byte
         self._queue = np.maximum(table.queue_ns - since_ns, 0)
         self._room = table.room.copy()
         self._first: Longs = np.where((free > 0) & (self._room > 0), wait_ns, NEVER_NS)

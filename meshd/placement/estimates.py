@@ -87,7 +87,8 @@ class RuntimeHistory:
         self.claimed_ns = MEMORY * self.claimed_ns + claimed_ns
         self.took_ns = MEMORY * self.took_ns + took_ns
         self.shards = MEMORY * self.shards + 1
-        claimed, took = _log(claimed_ns), _log(took_ns)
+        claimed = _log(claimed_ns)
+        took = _log(took_ns)
         deviation = claimed - self.log_claimed
         self.log_claimed += deviation / self.shards
         self.log_took += (took - self.log_took) / self.shards

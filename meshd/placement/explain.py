@@ -40,7 +40,8 @@ def rank_candidates(auction: Auction, index: int) -> list[RankedCandidate]:
             else:
                 why = _why_not(auction, index, other, ends, row)
             arrives_ns = int(ends[other]) if ends[other] < NEVER_NS else None
-            node, has_bid = auction.candidates.nodes[other], other in auction.bids
+            node = auction.candidates.nodes[other]
+            has_bid = other in auction.bids
             ranked.append(RankedCandidate(node, arrives_ns, has_bid, other == row, why))
         return ranked
     return []
@@ -53,7 +54,8 @@ def _why_chosen(auction: Auction, *, has_quicker: bool) -> str:
 
 
 def _why_not(auction: Auction, index: int, row: int, ends: Longs, chosen: int | None) -> str:
-    node, bid = auction.candidates.nodes[row], auction.bids.get(row)
+    node = auction.candidates.nodes[row]
+    bid = auction.bids.get(row)
     if ends[row] < NEVER_NS and chosen is not None:
         later_ns = int(ends[row]) - int(ends[chosen])
         if later_ns >= 0:

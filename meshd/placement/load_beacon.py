@@ -50,7 +50,8 @@ class BeaconPublisher:
         self.publish_at = due
         if due > now:
             return []
-        self._last, self._published_at = current, now
+        self._last = current
+        self._published_at = now
         periods = -(-gap_ns // BEACON_PERIOD_NS)
         self.publish_at = now - now % BEACON_PERIOD_NS + periods * BEACON_PERIOD_NS
         return [Publish(current, BEACON_TTL_NS)]

@@ -46,7 +46,8 @@ than it gains time."""
 FARTHER_MAX = 3 * NEAREST_MAX
 """As many where those are full, and others are not."""
 
-FULL, LESS = 0.9, 0.1
+FULL = 0.9
+LESS = 0.1
 """So much of their slots is in use; and so much less of those that are farther away."""
 
 BEACON_AGE_MAX_NS = 25 * SECOND
@@ -120,7 +121,8 @@ class LoadTable:
     def load_roster(self, roster: Roster) -> None:
         self._roster = roster
         self._idle |= roster.beacons
-        self._assessed, self._assessed_before = {}, {}
+        self._assessed = {}
+        self._assessed_before = {}
 
     def set_idle_beacon(self, author: NodeId, idle: Beacon | None, issued_at: Instant) -> None:
         """A presence has its author's load for as long as that sends no beacon."""
@@ -246,7 +248,8 @@ class LoadTable:
         self, nodes: Sequence[NodeId], kind: str, sink: NodeId, now: Instant
     ) -> list[Candidate]:
         """Those of these nodes that have room for a copy of a shard, whatever their reputation."""
-        delays, suspects = self._delays_for(kind, sink, now), self._router.suspects
+        delays = self._delays_for(kind, sink, now)
+        suspects = self._router.suspects
         found = (
             self.assess(node, delays, now, checked=True) for node in nodes if node not in suspects
         )
@@ -272,7 +275,9 @@ class LoadTable:
 
     def _able(self, now: Instant) -> Iterator[Candidate]:
         """Candidates, the nearest first."""
-        assessed, suspects, trusts = self._assessed, self._router.suspects, self.reputation.trusts
+        assessed = self._assessed
+        suspects = self._router.suspects
+        trusts = self.reputation.trusts
         for node in self._nearest:
             candidate, until = assessed.get(node, NOT_ASSESSED)
             if now >= until:
@@ -301,7 +306,8 @@ class LoadTable:
 
         `checked`: other nodes must confirm its result, so its reputation does not count.
         """
-        to_ns, back_ns = delays.to.get(node), delays.back.get(node)
+        to_ns = delays.to.get(node)
+        back_ns = delays.back.get(node)
         if to_ns is None or back_ns is None:
             return "out of reach"
         beacon, since = self._current(node, now)
@@ -315,12 +321,14 @@ class LoadTable:
             return "it has put out other results than others did"
         if self._is_suspended(node, now):
             return "it did not answer, and has not been heard of since"
-        busy, wait_ns = beacon.running + beacon.queued, beacon.wait_ns
+        busy = beacon.running + beacon.queued
+        wait_ns = beacon.wait_ns
         if sent := self._sent_since(since, node, now):
             busy += len(sent)
             if busy >= beacon.slots:
                 wait_ns += sum(sent) // beacon.slots
-        power, light = beacon.power, ALWAYS_SUNLIT
+        power = beacon.power
+        light = ALWAYS_SUNLIT
         if power is not None:
             wait_ns = max(wait_ns, power.begins_at - now)
             light = sunlight_at_node(self._router, node) or ALWAYS_SUNLIT
@@ -365,7 +373,8 @@ class LoadTable:
             return LAST  # or until the tables change
         if candidate.power is not None and candidate.power.begins_at > now:
             return now
-        node, ends = candidate.node, [LAST]
+        node = candidate.node
+        ends = [LAST]
         if load := self._loads.get(node):
             instants = (load.issued_at, *(at for at, _ in load.sent.values()))
             ends += [at + BEACON_AGE_MAX_NS for at in instants]
@@ -379,10 +388,13 @@ class LoadTable:
         """The newest load that a node has published, if young enough to place work by, or its idle
         load; with its instant of issue.
         """
-        load, entry = self._loads.get(node), self._bids.get(node)
-        beacon, since = self.idle_beacon(node), 0
+        load = self._loads.get(node)
+        entry = self._bids.get(node)
+        beacon = self.idle_beacon(node)
+        since = 0
         if load is not None and now - load.issued_at <= BEACON_AGE_MAX_NS:
-            beacon, since = load.beacon, load.issued_at
+            beacon = load.beacon
+            since = load.issued_at
         if beacon is None or entry is None or entry[0] <= max(since, now - BID_AGE_MAX_NS):
             return beacon, since
         made_at, bid = entry

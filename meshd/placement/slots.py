@@ -260,7 +260,8 @@ class SlotSchedule(Generic[Key]):
         """The waiting work that would gain most, and enough, on an idle slot of such a speed that
         is able to do it, and could begin after `away_ns`. It is named once, and stays until `end`.
         """
-        best, most_ns = None, 0
+        best = None
+        most_ns = 0
         times = self._busy(now)
         for key, task in self._waiting.items() if times else ():
             ends_ns = times[0] + int(task.work_ns / self.speed)
@@ -273,7 +274,8 @@ class SlotSchedule(Generic[Key]):
             if gain_ns <= max(most_ns, moving_ns // 2, run_there_ns // DOUBT):
                 continue
             if able(key):
-                best, most_ns = key, gain_ns
+                best = key
+                most_ns = gain_ns
         if best is not None:
             self._waiting[best].offered_away = True
         return best

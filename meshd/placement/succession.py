@@ -22,7 +22,8 @@ def longest_stay(stays: Mapping[NodeId, Instant], taken: Container[NodeId] = ())
 
 def satellite_site(router: Router, node: NodeId) -> int | None:
     """The site of a node whose orbit is known."""
-    plan, site = router.plan, router.site(node)
+    plan = router.plan
+    site = router.site(node)
     if plan is None or plan.trajectory is None or site is None:
         return None
     return site if plan.kinds[site] == "satellite" else None

@@ -14,7 +14,8 @@ def sunlight_at_node(
     router: Router, node: NodeId, shadow: Shadow = "cylinder"
 ) -> SunlightProfile | None:
     """When it is light at a node; None for a node without an orbit."""
-    plan, site = router.plan, router.site(node)
+    plan = router.plan
+    site = router.site(node)
     if plan is None or site is None or plan.trajectory is None:
         return None
     return sunlight(plan, site, shadow)

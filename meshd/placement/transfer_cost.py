@@ -63,5 +63,6 @@ class TransferCosts:
     def _current_first_hops(self, now: Instant) -> dict[NodeId, NodeId | None]:
         delays = self._router.delays_from(self._me, now)
         if delays is not self._delays:  # a router makes new ones each second
-            self._delays, self._first_hops = delays, {}
+            self._delays = delays
+            self._first_hops = {}
         return self._first_hops

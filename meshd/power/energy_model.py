@@ -58,16 +58,22 @@ def advance(
 ) -> EnergyFlow:
     """A step with one load and one share of the Sun. An empty battery gives nothing."""
     seconds = (until - state.at) / SECOND
-    sun_w, charge = craft.array_w * share, state.charge_j
+    sun_w = craft.array_w * share
+    charge = state.charge_j
     if sun_w >= load_w:
         room = craft.battery_j - charge
         stored = min(room, (sun_w - load_w) * seconds * craft.efficiency)
-        charging, used, drawn = stored / craft.efficiency, load_w * seconds, 0.0
-        collected, lost = used + charging, charging - stored
+        charging = stored / craft.efficiency
+        used = load_w * seconds
+        drawn = 0.0
+        collected = used + charging
+        lost = charging - stored
     else:
         taken = min(charge, (load_w - sun_w) * seconds / craft.efficiency)
         drawn = taken * craft.efficiency
-        stored, collected, lost = -taken, sun_w * seconds, taken - drawn
+        stored = -taken
+        collected = sun_w * seconds
+        lost = taken - drawn
         used = collected + drawn
     temperature = temperature_after(craft, state.temperature_k, load_w, seconds)
     return EnergyFlow(PowerState(until, charge + stored, temperature), collected, used, lost, drawn)
@@ -102,7 +108,8 @@ def temperature_after(
     is stable over any length of time.
     """
     balance, unit_s = _balance(craft, load_w)
-    near, far = temperature_k / balance, 1.0
+    near = temperature_k / balance
+    far = 1.0
     if seconds <= 0 or abs(near - far) < 1e-12:
         return temperature_k
     due = _time(near) + seconds / unit_s
@@ -151,12 +158,14 @@ def worst_case(
 
     A night without a known end empties the battery.
     """
-    low, high = state.charge_j, state.temperature_k
+    low = state.charge_j
+    high = state.temperature_k
     last = max((load.until for load in loads), default=state.at)
     for flow in islice(simulate(craft, state, loads, light), STEPS_MAX):
         dark = not light.share(state.at)
         state = flow.state
-        low, high = min(low, state.charge_j), max(high, state.temperature_k)
+        low = min(low, state.charge_j)
+        high = max(high, state.temperature_k)
         if dark and state.at >= last and light.share(state.at):
             return WorstCase(low, high)
     return WorstCase(low if light.share(state.at) else 0.0, high)

@@ -42,7 +42,8 @@ def upset_rate_factor(plan: ContactPlan, site: int, at: Instant) -> float:
     if plan.trajectory is None:
         return 1.0
     at = min(max(at, plan.trajectory.start), plan.trajectory.end)
-    position, instant = np.array(plan.trajectory.position_km(site, at)), np.array(at)
+    position = np.array(plan.trajectory.position_km(site, at))
+    instant = np.array(at)
     if float(np.linalg.norm(position)) > EARTH_RADIUS_KM + BELT_KM:
         return ANOMALY_STRENGTH
     inside = any(region_margin(circle, position, instant) >= 0 for circle in ANOMALY)

@@ -13,15 +13,18 @@ from meshd.power.sunlight import SunlightProfiles
 DARK = 0.2
 """Of the work that is done in the dark."""
 
-SCARCE, SCARCE_PERCENT = 20, 15
+SCARCE = 20
+SCARCE_PERCENT = 15
 """With less charge above the floor than this percentage, work in the dark costs more: the missing
 part of the battery times this factor.
 """
 
-EMPTY, EMPTY_PERCENT = 3, 1
+EMPTY = 3
+EMPTY_PERCENT = 1
 """Times the run, for one that ends in the dark with at most this percentage above the floor."""
 
-HOT_K, HOT_STEP_K = 333, 7
+HOT_K = 333
+HOT_STEP_K = 7
 """The length of the run, for each such step above this temperature."""
 
 

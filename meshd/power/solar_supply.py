@@ -30,7 +30,8 @@ from meshd.power.supply import Usage
 from protocols.record import Power
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
 
-CHARGE_REPORTED_MAX, HEAT_REPORTED_MIN_K = 15, 333
+CHARGE_REPORTED_MAX = 15
+HEAT_REPORTED_MIN_K = 333
 """More charge or less heat makes no difference to placement, so reports end there."""
 
 AMPLE_POWER = Power(CHARGE_REPORTED_MAX, HEAT_REPORTED_MIN_K)
@@ -166,8 +167,10 @@ class SolarSupply:
         return Usage(ended.power_w * seconds, drawn)
 
     def earliest(self, estimate_ns: Duration, now: Instant) -> Instant | None:
-        craft, light = self.craft, self.light()
-        state, loads = self.at(now), self._loads(now)
+        craft = self.craft
+        light = self.light()
+        state = self.at(now)
+        loads = self._loads(now)
         for _ in range(TRIES_MAX):
             on = [load for load in loads if load.until > state.at]
             forecast = self._forecast(state, on, estimate_ns)
@@ -202,7 +205,8 @@ class SolarSupply:
         light = self.light()
         if self._report is not None and now < self._report_until and self._report_light is light:
             return self._report
-        state, craft = self.at(now), self.craft
+        state = self.at(now)
+        craft = self.craft
         worst = worst_case(craft, state, self._loads(now), light)
         above_floor = 100 * (worst.charge_j - craft.floor_j) / craft.battery_j
         charge = min(CHARGE_REPORTED_MAX, max(0, int(above_floor)))
@@ -211,7 +215,8 @@ class SolarSupply:
         begins = now + UNFORESEEN_NS if earliest is None else earliest
         begins = 0 if begins == now else begins - begins % -SECOND
         self._report = craft.speed(state.temperature_k), Power(charge, hot, begins)
-        self._report_light, self._report_until = light, light.next_change(now) or now + MINUTE
+        self._report_light = light
+        self._report_until = light.next_change(now) or now + MINUTE
         if self._report != (1.0, AMPLE_POWER):
             self._report_until = min(self._report_until, now + USUAL_NS)
         return self._report
@@ -243,7 +248,8 @@ class SolarSupply:
         self, state: PowerState, on: list[PowerLoad], estimate_ns: Duration
     ) -> RunForecast:
         """One more shard, at the highest speed that does not overheat."""
-        craft, light = self.craft, self.light()
+        craft = self.craft
+        light = self.light()
         speed = craft.speed(state.temperature_k)
         while True:
             until = state.at + round(estimate_ns / speed) + RESERVE_NS
@@ -292,7 +298,8 @@ class SolarSupply:
 
     def _check(self, now: Instant) -> bool:
         """Whether all runs may go on; and sets when to check next, however long they take."""
-        craft, light = self.craft, self.light()
+        craft = self.craft
+        light = self.light()
         state = self.at(now)
         work_w = sum(run.power_w for run in self._runs.values())
         load_w = craft.bus_w + work_w

@@ -171,7 +171,8 @@ def _profiles(plan: ContactPlan, sites: IntArray, shadow: Shadow) -> list[Sunlig
     positions = orbits.positions_km(site.ravel(), at.ravel()).reshape(*site.shape, 3)
     lit = shadow_margins(shadow, positions, sun_direction(steps)) > 0  # (edges, sites, steps)
     edge, row, step = np.nonzero(lit[:, :, 1:] != lit[:, :, :-1])
-    before, low = lit[edge, row, step], steps[step]
+    before = lit[edge, row, step]
+    low = steps[step]
     high = low + STEP_NS
     for _ in range(HALVINGS):
         middle = (low + high) // 2
@@ -179,7 +180,8 @@ def _profiles(plan: ContactPlan, sites: IntArray, shadow: Shadow) -> list[Sunlig
             shadow, orbits.positions_km(sites[row], middle), sun_direction(middle)
         )
         same = (margins[edge, np.arange(edge.size)] > 0) == before
-        low, high = np.where(same, middle, low), np.where(same, high, middle)
+        low = np.where(same, middle, low)
+        high = np.where(same, high, middle)
     high -= high % MILLISECOND
     profiles = []
     for number in range(sites.size):
@@ -214,8 +216,10 @@ class _Orbits:
             return positions
         site = sites[beyond]
         angle = self._rate[site] * (instants[beyond] - end) / SECOND
-        cosine, sine = np.cos(angle)[:, None], np.sin(angle)[:, None]
-        axis, last = self._axis[site], self._last[site]
+        cosine = np.cos(angle)[:, None]
+        sine = np.sin(angle)[:, None]
+        axis = self._axis[site]
+        last = self._last[site]
         along = np.sum(axis * last, axis=-1, keepdims=True) * axis
         positions[beyond] = last * cosine + np.cross(axis, last) * sine + along * (1 - cosine)
         return positions

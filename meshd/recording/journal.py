@@ -70,11 +70,13 @@ class Journal:
     def _close_event(self, effects: tuple[Summary, ...] | None) -> None:
         if self._open is None or self.ended is not None:
             return
-        (event, at), self._open = self._open, None
+        (event, at) = self._open
+        self._open = None
         if isinstance(event, PlanLoaded) and event.plan.digest not in self._plans:
             self._plans.add(event.plan.digest)
             self._waiting += frame_entry(encode_plan(event.plan))
-        kind, body = TAGS[type(event)], msgspec.Raw(encode_event(event))
+        kind = TAGS[type(event)]
+        body = msgspec.Raw(encode_event(event))
         self._waiting += frame_entry(RecordedEvent(at, kind, body, tuple(self._proofs), effects))
         self.events += 1
         if len(self._waiting) > WAITING_BYTES_MAX:

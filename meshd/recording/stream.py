@@ -87,7 +87,8 @@ def _check_magic(data: bytes) -> None:
 def _blocks(data: bytes) -> Iterator[bytes]:
     """The decompressed bytes of each complete block."""
     stream = zlib.decompressobj()
-    offset, number = len(MAGIC), 1
+    offset = len(MAGIC)
+    number = 1
     while offset + _HEADER_BYTES <= len(data):
         header = data[offset : offset + _BLOCK.size]
         (check,) = _CHECK.unpack_from(data, offset + _BLOCK.size)
@@ -106,7 +107,8 @@ def _blocks(data: bytes) -> Iterator[bytes]:
         if stream.unconsumed_tail:
             raise _damaged(number, offset, f"it unpacks to more than {BLOCK_BYTES_MAX} bytes")
         yield entries
-        offset, number = offset + _HEADER_BYTES + length, number + 1
+        offset = offset + _HEADER_BYTES + length
+        number = number + 1
 
 
 def _entries(block: bytes) -> Iterator[Entry]:

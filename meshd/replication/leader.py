@@ -70,10 +70,13 @@ class LeaderState:
     def on_reply(self, source: NodeId, reply: AppendReply, state: HardState, now: Instant) -> None:
         progress = self.followers[source]
         progress.matched = StateVersion(reply.held_term, reply.held_version)
-        progress.settled, progress.has_blobs = reply.settled, reply.whole
-        progress.heard_at, progress.unanswered = now, 0
+        progress.settled = reply.settled
+        progress.has_blobs = reply.whole
+        progress.heard_at = now
+        progress.unanswered = 0
         if reply.behind:
-            progress.matched, progress.next_send_at = NO_STATE, now
+            progress.matched = NO_STATE
+            progress.next_send_at = now
         elif progress.matched == state.held:
             # The heartbeats of all jobs fall on the same instants, and share packets.
             progress.next_send_at = now - now % LEADER_HEARTBEAT_NS + LEADER_HEARTBEAT_NS

@@ -145,7 +145,8 @@ class RaftNode:
     def committed_rows(self, known: Container[str]) -> dict[str, bytes]:
         """Rows that a majority has, without those known."""
         assert self._leader is not None
-        changed, settled = self._leader.changed, self.hard_state.settled
+        changed = self._leader.changed
+        settled = self.hard_state.settled
         fresh = (key for key in self.rows if key not in known and changed.get(key, 1) <= settled)
         return {key: self.rows[key] for key in fresh}
 
@@ -206,13 +207,16 @@ class RaftNode:
             members=(self.me, *others),
             ends_at=ends_at,
         )
-        self.has_blobs, self._leader, self._pending = True, LeaderState(), dict(rows)
+        self.has_blobs = True
+        self._leader = LeaderState()
+        self._pending = dict(rows)
         self._advance(output, now)
         return output
 
     def restore(self, hard_state: HardState, rows: dict[str, bytes], now: Instant) -> None:
         """Take up the record from disk. A leader leads on: its states are on its disk."""
-        self.hard_state, self.rows = hard_state, rows
+        self.hard_state = hard_state
+        self.rows = rows
         self._election_at = now + self._election_timeout_ns(now)
         if hard_state.voice == self.me and hard_state.held.term == hard_state.term:
             version = hard_state.held.version
@@ -334,7 +338,8 @@ class RaftNode:
     def _write(self, output: RaftOutput, now: Instant) -> None:
         """A new state, with the rows that have gathered."""
         assert self._leader is not None
-        rows, self._pending = self._pending, {}
+        rows = self._pending
+        self._pending = {}
         version = self.hard_state.held.version + 1
         self.hard_state = replace(self.hard_state, held=StateVersion(self.hard_state.term, version))
         self.rows |= rows
@@ -412,7 +417,8 @@ class RaftNode:
 
     def _store(self, append: AppendRows, output: RaftOutput) -> bool:
         """Take over the leader's state. True when it builds on one that is not here."""
-        state, version = self.hard_state, StateVersion(append.term, append.version)
+        state = self.hard_state
+        version = StateVersion(append.term, append.version)
         if version == state.held and append.settled > state.settled:
             self.hard_state = replace(state, settled=append.settled)
             if self.is_job_ended:
@@ -456,14 +462,19 @@ class RaftNode:
     def _follow(self, leader: NodeId | None, term: int, now: Instant) -> None:
         """Another node leads this term, known or not."""
         self._leader = self._candidacy = None
-        self._pending, self._next_members, self._learners, self._removed = {}, (), (), ()
+        self._pending = {}
+        self._next_members = ()
+        self._learners = ()
+        self._removed = ()
         self.hard_state = replace(self.hard_state, term=term, voice=leader)
         self._election_at = now + self._election_timeout_ns(now)
 
     def _forget(self, output: RaftOutput) -> None:
         """Delete the rows. The vote of the term stays: this node may become a member again."""
         output.rows |= dict.fromkeys(self.rows)
-        self.rows, self.has_blobs, self._partial = {}, False, PartialState()
+        self.rows = {}
+        self.has_blobs = False
+        self._partial = PartialState()
         state = self.hard_state
         self.hard_state = HardState(term=state.term, voice=state.voice, ends_at=state.ends_at)
         self._persist(output)
@@ -532,7 +543,8 @@ class RaftNode:
         self, source: NodeId, request: RequestVote, output: RaftOutput, now: Instant
     ) -> None:
         """Vote for a candidate that lacks nothing this node has, unless there is a leader."""
-        state, term = self.hard_state, request.term
+        state = self.hard_state
+        term = request.term
         if state.held.version == 0:
             return  # without a state it cannot compare
         if self.is_job_ended:

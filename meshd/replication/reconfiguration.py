@@ -32,8 +32,10 @@ class MembershipChange:
 
     def update(self, raft: RaftNode, find: FindReplicas, now: Instant) -> RaftOutput:
         """Invite learners, and make members of those that have caught up."""
-        output, state = RaftOutput(), raft.hard_state
-        is_due, ready = now >= self.look_at, raft.caught_up_learners(now)
+        output = RaftOutput()
+        state = raft.hard_state
+        is_due = now >= self.look_at
+        ready = raft.caught_up_learners(now)
         if is_due:
             self.look_at = now + LOOK_NS
         is_settled = raft.has_committed_in_term and not state.before

@@ -84,12 +84,14 @@ class PartialState:
     ) -> dict[str, bytes] | None:
         """All rows once every message is there. The parts of another state are dropped."""
         if identity != self.identity:
-            self.identity, self.parts = identity, {}
+            self.identity = identity
+            self.parts = {}
         self.parts[part] = rows
         if len(self.parts) < parts:
             return None
         complete = [row for number in sorted(self.parts) for row in self.parts[number]]
-        self.identity, self.parts = (0, 0, 0), {}
+        self.identity = (0, 0, 0)
+        self.parts = {}
         return {row.key: row.value for row in complete}
 
 

@@ -87,7 +87,8 @@ def plan_route(
 
     Raises NotFound "unknown-site".
     """
-    source, target = sky.index_of(source_name), sky.index_of(target_name)
+    source = sky.index_of(source_name)
+    target = sky.index_of(target_name)
     plan = build_plan(sky, policy, at, at + ROUTE_WINDOW_NS)
     return route_answer(plan, source, target, at)
 
@@ -135,7 +136,8 @@ def route_of_hops(
 ) -> RouteAnswer:
     """The way of one packet, whose answer is `back` at that instant."""
     path = (source, *(hop.node for hop in hops))
-    target, arrive = path[-1], hops[-1].arrive if hops else at
+    target = path[-1]
+    arrive = hops[-1].arrive if hops else at
     return RouteAnswer(
         from_=plan.names[source],
         to=plan.names[target],

@@ -61,7 +61,8 @@ def _add_links(
         if kind == "satellite" and site not in ends:
             flow.add(2 * site, 2 * site + 1, 0, 1 if apart == "nodes" else ALTERNATIVES_MAX)
     for row in plan.open_rows(at).tolist():
-        a, b = int(plan.a[row]), int(plan.b[row])
+        a = int(plan.a[row])
+        b = int(plan.b[row])
         if all(plan.kinds[site] == "satellite" or site in ends for site in (a, b)):
             cost = objective.whole_cost(plan.light_time_ns(a, b, at))
             flow.add(2 * a + 1, 2 * b, cost, 1)
@@ -105,7 +106,8 @@ class _Flow:
                     continue
                 reduced = self.cost[arc] + self.potential[vertex] - self.potential[head]
                 if head not in distances or distance + reduced < distances[head]:
-                    distances[head], arc_to[head] = distance + reduced, arc
+                    distances[head] = distance + reduced
+                    arc_to[head] = arc
                     heappush(heap, (distance + reduced, head))
         if target not in settled:
             return False
@@ -125,7 +127,8 @@ class _Flow:
         """The paths of the units sent, as sites; takes the flow away."""
         paths: list[tuple[int, ...]] = []
         while True:
-            vertex, sites = source, [source // 2]
+            vertex = source
+            sites = [source // 2]
             while vertex != target:
                 used = (n for n in self.out[vertex] if n % 2 == 0 and self.capacity[n ^ 1])
                 arc = next(used, None)

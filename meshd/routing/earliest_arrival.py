@@ -101,7 +101,8 @@ class ArrivalTree:
         """The first link of the path; None for the source and out of reach."""
         if (known := self._first_hops.get(vertex)) is not None:
             return known
-        state, before = self.state(vertex), self.labels.before
+        state = self.state(vertex)
+        before = self.labels.before
         if state is None or state == self.source:
             return None
         while (last := int(before[state])) != self.source:
@@ -111,7 +112,8 @@ class ArrivalTree:
 
     def path(self, vertex: int) -> tuple[ArrivalHop, ...]:
         """The links of the path in order; empty for the source and out of reach."""
-        state, hops = self.state(vertex), []
+        state = self.state(vertex)
+        hops = []
         while state is not None and state != self.source:
             hops.append(self.last_hop(state))
             state = int(self.labels.before[state])
@@ -131,7 +133,8 @@ class ArrivalTree:
 
     def state(self, vertex: int) -> int | None:
         """The state in which a vertex is reached first; None out of reach."""
-        when, hops = self.labels.when, self.labels.hops
+        when = self.labels.when
+        hops = self.labels.hops
         if not 0 <= vertex < self.vertices:
             return None
         state = vertex
@@ -143,10 +146,12 @@ class ArrivalTree:
 
     def last_hop(self, state: int) -> ArrivalHop:
         """The last link on the path to a state."""
-        vertex, labels = state, self.labels
+        vertex = state
+        labels = self.labels
         if state >= self.vertices:
             vertex = int(np.flatnonzero(self.station == state - self.vertices)[0])
-        depart, arrive = int(labels.depart[state]), int(labels.when[state])
+        depart = int(labels.depart[state])
+        arrive = int(labels.when[state])
         return ArrivalHop(vertex, depart, arrive, bool(labels.arc[state] < 0))
 
 
@@ -169,12 +174,14 @@ def earliest_arrival(
     """
     goal = NOBODY if target is None else target
     corrections = overlay.columns(max(plan.n_sites if plan else 0, source + 1, goal + 1))
-    vertices, query = corrections.absent.size, ArrivalQuery(source, start, size_bytes, goal)
+    vertices = corrections.absent.size
+    query = ArrivalQuery(source, start, size_bytes, goal)
     if plan is None and (vertices <= PLAIN_VERTICES_MAX or not is_numba_loaded()):
         return _over_standing_links(overlay, query, vertices)
     graph = NO_GRAPH if plan is None else graph_at(plan, start)
     if graph is not None:
-        station, labels = graph.station, arrival_search(graph, corrections, query)
+        station = graph.station
+        labels = arrival_search(graph, corrections, query)
     else:
         assert plan is not None
         station, labels = reference_search(plan, overlay, query, vertices)
@@ -229,7 +236,8 @@ def search_to(bounds: ArrivalBounds, overlay: Overlay, query: ArrivalQuery) -> A
     could reach the target as early.
     """
     n_sites = bounds.graph.station.size
-    corrections, least = overlay.columns(n_sites), bounds.lower_bounds(query.target)
+    corrections = overlay.columns(n_sites)
+    least = bounds.lower_bounds(query.target)
     labels = a_star_search(bounds.graph, corrections, query, least, bounds.end)
     if labels.when[query.target] == FAR:
         return None
@@ -287,7 +295,8 @@ def arrival_bounds_at(plan: ContactPlan, at: Instant) -> ArrivalBounds | None:
 
 def _bounds_from(plan: ContactPlan, start: Instant) -> ArrivalBounds | None:
     end = start + 2 * HALF_NS
-    graph, trajectory = graph_at(plan, start), plan.trajectory
+    graph = graph_at(plan, start)
+    trajectory = plan.trajectory
     if graph is None:
         return None
     graph = _with_arcs(graph, *arcs_between(graph, start, end))
@@ -297,7 +306,8 @@ def _bounds_from(plan: ContactPlan, start: Instant) -> ArrivalBounds | None:
         least_ns = _least_ns(plan, trajectory, start)[graph.row]
     else:
         return None
-    shortest, longest = int(least_ns.min(initial=0)), int(least_ns.max(initial=0))
+    shortest = int(least_ns.min(initial=0))
+    longest = int(least_ns.max(initial=0))
     wide = graph.fixed_ns.dtype == np.int64
     lengths: LengthArray = least_ns if wide else least_ns.astype(np.int32)
     least = Snapshot(graph.first, graph.peer, lengths, graph.ground, shortest, longest)
@@ -316,7 +326,9 @@ def _least_ns(plan: ContactPlan, trajectory: Trajectory, start: Instant) -> IntA
     """By row of the plan: distance in the middle, less what the speed allows in half a tick."""
     least_ns = np.zeros(plan.n_contacts, dtype=np.int64)
     rows = np.flatnonzero((plan.begin < start + 2 * HALF_NS) & (start < plan.finish))
-    a, b, middle = plan.a[rows], plan.b[rows], start + HALF_NS
+    a = plan.a[rows]
+    b = plan.b[rows]
+    middle = start + HALF_NS
     before, now, after = (
         positions[a] - positions[b]
         for positions in map(
@@ -371,7 +383,8 @@ def reference_search(
         labels.when[n], labels.hops[n] = search.labels[state]
         if state in search.arcs:
             before, labels.depart[n], standing = search.arcs[state]
-            labels.before[n], labels.arc[n] = row(before), -1 if standing else 0
+            labels.before[n] = row(before)
+            labels.arc[n] = -1 if standing else 0
     return station, labels
 
 

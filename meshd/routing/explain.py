@@ -118,10 +118,12 @@ def next_best_route(
     plan: ContactPlan, route: SnapshotRoute, objective: Objective
 ) -> SnapshotRoute | None:
     """The second best path: it lacks at least one link of the best."""
-    rows, at = plan.open_rows(route.at), route.at
+    rows = plan.open_rows(route.at)
+    at = route.at
     others = []
     for a, b in pairwise(route.path):
-        low, high = min(a, b), max(a, b)
+        low = min(a, b)
+        high = max(a, b)
         remaining = rows[(plan.a[rows] != low) | (plan.b[rows] != high)]
         other = route_over(plan, (route.source, route.target), at, remaining, objective)
         if other is not None:
@@ -180,7 +182,8 @@ def _highest_unlinked(
 
 
 def _earliest_hops(plan: ContactPlan, ends: tuple[int, int], at: Instant) -> tuple[HopTiming, ...]:
-    hops, now = [], at
+    hops = []
+    now = at
     for hop in earliest_arrival(plan, ends[0], at, target=ends[1]).path(ends[1]):
         hops.append(HopTiming(hop.node, hop.depart - now, hop.arrive - hop.depart))
         now = hop.arrive
@@ -198,7 +201,8 @@ def explain_changes(
     On a grid the change may be anywhere in the `step` before. `otherwise` is the reason where no
     contact began or ended.
     """
-    plan, first = timeline.plan, timeline.intervals[0]
+    plan = timeline.plan
+    first = timeline.intervals[0]
     reasons = [
         "" if first.path else why_no_route(plan, timeline.source, timeline.target, first.begin)
     ]

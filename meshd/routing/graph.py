@@ -50,7 +50,8 @@ def graph_of(plan: ContactPlan) -> ContactMultigraph | None:
 
 def graph_at(plan: ContactPlan, at: Instant) -> ContactMultigraph | None:
     """`graph_of`, prepared for light times near an instant: the same answers, sooner."""
-    graph, trajectory = graph_of(plan), plan.trajectory
+    graph = graph_of(plan)
+    trajectory = plan.trajectory
     if graph is None or graph.fixed_ns.size or trajectory is None:
         return graph
     begin = at - (at - trajectory.first) % trajectory.step_ns
@@ -78,8 +79,10 @@ def shift_of(graph: ContactMultigraph, at: Instant) -> int:
 
 
 def _graph(plan: ContactPlan) -> ContactMultigraph | None:
-    light, trajectory = plan.light_time_ns, plan.trajectory
-    knots, fixed = _NOWHERE, np.empty(0, dtype=np.int64)
+    light = plan.light_time_ns
+    trajectory = plan.trajectory
+    knots = _NOWHERE
+    fixed = np.empty(0, dtype=np.int64)
     if trajectory is not None and light == trajectory.light_time_ns:
         knots = TrajectoryKnots(
             trajectory.first,

@@ -75,7 +75,8 @@ def index_roster(
     """
     if not roster.members:
         return index_nodes(plan, members, others)
-    members, base = list(members), _index_of_roster(roster, plan)
+    members = list(members)
+    base = _index_of_roster(roster, plan)
     strangers = [name for name in others if name not in base.vertex]
     if not members and not strangers:
         return base
@@ -131,7 +132,8 @@ class SiteDirectory:
 
     def update(self, member: Member, before: Member | None) -> None:
         """A member has joined `members`, or has replaced what it was before."""
-        node, site = member.node, member.presence.site
+        node = member.node
+        site = member.presence.site
         if before is not None and self.has(node, left := before.presence.site):
             if left == site and before.issued_at <= member.issued_at:
                 return

@@ -55,7 +55,8 @@ class RoutingView:
     def neighbours(self, site: int) -> dict[int, Duration]:
         """The light time to each site that it has a link with now."""
         self.sites_read.add(site)
-        plan, at = self._plan, self.at
+        plan = self._plan
+        at = self.at
         peers = (c.peer for c in plan.contacts_of(site) if c.begin <= at < c.finish)
         up = sorted(peer for peer in peers if self._is_up(site, peer))
         return {peer: plan.light_time_ns(site, peer, at) for peer in up}
@@ -111,7 +112,8 @@ class RoutingView:
         return self._plan.trajectory
 
     def _is_up(self, a: int, b: int) -> bool:
-        absent, dead = self._overlay.absent, self._overlay.dead
+        absent = self._overlay.absent
+        dead = self._overlay.dead
         return a not in absent and b not in absent and (min(a, b), max(a, b)) not in dead
 
 
@@ -134,7 +136,8 @@ class OwnRule:
     """The rule of a plan, freshly loaded. All methods raise InputError "bad-function"."""
 
     def __init__(self, plan: ContactPlan, function: UserFunction) -> None:
-        self._plan, self.function = plan, function
+        self._plan = plan
+        self.function = function
         self._call: Callable[[RoutingView, int, int], Any] = function.load(*PARAMETERS)
 
     def decide(
@@ -160,11 +163,13 @@ class OwnRule:
         self, ends: tuple[int, int], at: Instant, overlay: Overlay = EMPTY, size_bytes: int = 0
     ) -> Journey:
         """The way of a lone packet. As in a forwarder, a link that has led back is dead for it."""
-        (here, destination), names = ends, self._plan.names
+        (here, destination) = ends
+        names = self._plan.names
         hops: list[ArrivalHop] = []
         path: tuple[int, ...] = ()
         left_by: dict[int, int] = {}
-        read, why = 0, ""
+        read = 0
+        why = ""
         while here != destination and not why:
             if here in left_by:
                 link = min(here, left_by[here]), max(here, left_by[here])
@@ -179,7 +184,9 @@ class OwnRule:
             else:
                 hop, path = decision
                 hops.append(hop)
-                left_by[here], here, at = hop.node, hop.node, hop.arrive
+                left_by[here] = hop.node
+                here = hop.node
+                at = hop.arrive
         return Journey(tuple(hops), why, read)
 
     def _ask(self, view: RoutingView, here: int, destination: int) -> tuple[int, ...]:

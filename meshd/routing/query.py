@@ -193,7 +193,8 @@ def _without_open_path(
     plan: ContactPlan, ends: tuple[int, int], when: Instant, closed: str | None
 ) -> dict[str, Any]:
     """Where the path of the instant is `closed` before light is through, the earliest arrival."""
-    why, waiting = closed or why_no_route(plan, *ends, when), waiting_route(plan, *ends, when)
+    why = closed or why_no_route(plan, *ends, when)
+    waiting = waiting_route(plan, *ends, when)
     if waiting is not None:
         arrive = format_time(when + round(waiting.one_way_ms * MILLISECOND))
         if closed:
@@ -258,7 +259,8 @@ def _timeline_json(
     `otherwise` is the reason of a change where no contact began or ended.
     """
     samples = samples_of(timeline, step)
-    plan, start = timeline.plan, timeline.start
+    plan = timeline.plan
+    start = timeline.start
     reasons = explain_changes(timeline, geometry_at, step or 1, otherwise)
     great_circle_ms = great_circle_rtt_ms(plan, timeline.source, timeline.target, start)
     unreachable = [interval for interval in timeline.intervals if not interval.path]
@@ -295,7 +297,8 @@ def _timeline_json(
 
 def samples_json(timeline: Timeline, step: Duration) -> Iterator[dict[str, Any]]:
     """The path and its round trip at every step."""
-    samples, names = samples_of(timeline, step), timeline.plan.names
+    samples = samples_of(timeline, step)
+    names = timeline.plan.names
     for at, rtt_ns in zip(samples.instants.tolist(), samples.rtt_ns.tolist(), strict=True):
         path = timeline.at(at).path
         yield {
@@ -310,7 +313,8 @@ def _change_json(
     timeline: Timeline, interval: PathInterval, why: str, step: Duration
 ) -> dict[str, Any]:
     """With the round trips at the first and the last step of an interval."""
-    plan, begin = timeline.plan, interval.begin
+    plan = timeline.plan
+    begin = interval.begin
     rtts: list[float | None] = [None, None]
     if interval.path:
         last = interval.finish - 1 - (interval.finish - 1 - begin) % step
@@ -345,7 +349,8 @@ def _explanation_json(
     plan: ContactPlan, explanation: RouteExplanation, at: Instant
 ) -> dict[str, Any]:
     """An explanation; its contacts are those of the route's links, in order."""
-    route, names = explanation.route, plan.names
+    route = explanation.route
+    names = plan.names
     contacts = []
     if route is not None:
         for (a, b), contact in zip(pairwise(route.path), explanation.contacts, strict=True):
@@ -418,7 +423,8 @@ def transfer_json(
     answer: dict[str, Any] = {"size_bytes": size_bytes, "hops": []}
     if arrive is None:
         return {**answer, "arrive": None, "why": _why_no_transfer(plan, ends, at, size_bytes)}
-    here, ready = source, at
+    here = source
+    ready = at
     for hop in tree.path(target):
         contact = plan.open_contact(here, hop.node, hop.depart)
         assert contact is not None
@@ -433,7 +439,8 @@ def transfer_json(
                 "rate_bps": contact.rate_bps,
             }
         )
-        here, ready = hop.node, hop.arrive
+        here = hop.node
+        ready = hop.arrive
     return {**answer, "arrive": format_time(arrive), "takes_s": _seconds(arrive - at)}
 
 
@@ -450,6 +457,7 @@ def _why_no_transfer(plan: ContactPlan, ends: tuple[int, int], at: Instant, size
         )
         if most < size_bytes:
             until = format_time(plan.end)
-            name, amount = plan.names[site], f"{most / 10**9:.4g} GB"
+            name = plan.names[site]
+            amount = f"{most / 10**9:.4g} GB"
             return f"no contact of {name} until {until} carries more than {amount}"
     return f"no path carries so much at once until {format_time(plan.end)}, as far as is predicted"

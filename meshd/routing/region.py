@@ -89,7 +89,8 @@ def region_coverage(sky: Sky, policy: LinkPolicy, query: RegionQuery, now: Insta
     `nearest` is for a client on the ground: the satellite to link with, and from when on. While
     none is over the region it is one outside that the policy allows a station there to link with.
     """
-    region, end = query.region(now), now + query.length()
+    region = query.region(now)
+    end = now + query.length()
     trajectory = make_trajectory(sky, now, end)
 
     def passes(times: CoverageTimes) -> list[CoverageInterval]:
@@ -148,7 +149,8 @@ def nearest_sites(
             away = trajectory.site_positions_km(sites, instants[rows]) - ground[rows]
             range_km = np.linalg.norm(away, axis=1)
             nearer = range_km < best_km[rows]
-            best_km[rows[nearer]], nearest[rows[nearer]] = range_km[nearer], site
+            best_km[rows[nearer]] = range_km[nearer]
+            nearest[rows[nearer]] = site
         inside |= (nearest >= 0) & (stays is choices[0])
     edges = np.flatnonzero(np.diff(2 * nearest + inside, prepend=-3))
     ends = [*instants[edges[1:]].tolist(), span[1]]
@@ -166,7 +168,8 @@ def nearest_sites(
 
 def _stay(sky: Sky, stay: CoverageInterval, span: tuple[Instant, Instant]) -> Json:
     """A satellite over the region; no `begin` before the span, and no `finish` after it."""
-    begin, finish = max(stay.begin, span[0]), min(stay.finish, span[1])
+    begin = max(stay.begin, span[0])
+    finish = min(stay.finish, span[1])
     return {
         "satellite": sky.names[stay.site],
         "begin": None if begin > stay.begin else format_time(begin),

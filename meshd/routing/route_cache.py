@@ -92,8 +92,10 @@ class Delays(Mapping[NodeId, Duration]):
 
     def __init__(self, index: NodeIndex, arrivals: IntArray, start: Instant) -> None:
         """`arrivals` are by vertex, for a departure from the root at `start`."""
-        self._index, self._vertex = index, index.vertex
-        self._arrivals, self._start = arrivals, start
+        self._index = index
+        self._vertex = index.vertex
+        self._arrivals = arrivals
+        self._start = start
 
     @cached_property
     def _when(self) -> list[Instant]:
@@ -109,7 +111,8 @@ class Delays(Mapping[NodeId, Duration]):
 
     def get(self, node: NodeId, default: Any = None) -> Any:
         """Called for all candidates each second: by an exception it would take twice as long."""
-        vertex, when = self._vertex.get(node, _FAR), self._when
+        vertex = self._vertex.get(node, _FAR)
+        when = self._when
         return when[vertex] - self._start if vertex < len(when) and when[vertex] < _FAR else default
 
     def __iter__(self) -> Iterator[NodeId]:

@@ -253,7 +253,8 @@ class Router:
         """What of the graph differs from the plan, as far as this node knows."""
         if self._overlay is None:
             index = self.node_index
-            vertex, states = index.vertex, {**self._link_states, self._me: self._link_state()}
+            vertex = index.vertex
+            states = {**self._link_states, self._me: self._link_state()}
             down = [(n, peer) for n, s in states.items() for peer in self._tags.resolve(s.down)]
             standing = {
                 vertex[node]: tuple(
@@ -312,7 +313,8 @@ class Router:
 
     def contact(self, node: NodeId, now: Instant) -> Contact | None:
         """The contact with a neighbour that is open now."""
-        a, b = self.site(self._me), self.site(node)
+        a = self.site(self._me)
+        b = self.site(node)
         if self.plan is None or a is None or b is None:
             return None
         return self.plan.open_contact(a, b, now)
@@ -366,7 +368,8 @@ class Router:
         """The next hop by the user's rule; `arrive` is the arrival there. `queued` are the bytes
         held for each neighbour. Raises InputError "bad-function".
         """
-        rule, index = rule_of(self.plan), self.node_index
+        rule = rule_of(self.plan)
+        index = self.node_index
         assert rule is not None and self.plan is not None
         load = {index.vertex[node]: size for node, size in queued.items() if node in index.vertex}
         view = RoutingView(self.plan, self._without(packet.dead), now, load)
@@ -413,7 +416,8 @@ class Router:
         rule it is the way by that rule.
         """
         index = self.node_index
-        a, b = index.vertex.get(source), index.vertex.get(destination)
+        a = index.vertex.get(source)
+        b = index.vertex.get(destination)
         if a is None or b is None:
             return None
         if self.is_ruled(source, destination):
@@ -443,8 +447,11 @@ class Router:
         """Whether no link is left that could lead to another node: a search for one that has died
         would go through the whole mesh, and every node asks.
         """
-        plan, overlay, vertex = self.plan, self.overlay, self.node_index.vertex
-        site, here = vertex.get(node), vertex[self._me]
+        plan = self.plan
+        overlay = self.overlay
+        vertex = self.node_index.vertex
+        site = vertex.get(node)
+        here = vertex[self._me]
         if plan is None or overlay.standing or site is None or site == here or site >= plan.n_sites:
             return False
         peers = (contact.peer for contact in plan.contacts_of(site))
@@ -506,5 +513,6 @@ class Router:
         """The paths from a node to all others, for its first departure of this tick."""
         start = self._cache.departure_time(now, ()) if root == self._me else now
         self._cache.advance(now)
-        vertex, overlay = self.node_index.vertex[root], self.overlay
+        vertex = self.node_index.vertex[root]
+        overlay = self.overlay
         return self._cache.tree(vertex, lambda: earliest_arrival(self.plan, vertex, start, overlay))

@@ -57,7 +57,8 @@ class Objective:
 
     def costs(self, lengths: LengthBounds) -> tuple[FloatArray, FloatArray]:
         """The costs of links at the begin and at the finish of a span, ns."""
-        begin, finish = lengths.begin_km * NS_PER_KM, lengths.finish_km * NS_PER_KM
+        begin = lengths.begin_km * NS_PER_KM
+        finish = lengths.finish_km * NS_PER_KM
         return self.cost(begin), self.cost(finish)
 
     def curvature(self, lengths: LengthBounds) -> tuple[FloatArray, FloatArray]:
@@ -192,7 +193,9 @@ def snapshot_tree(graph: ContactMultigraph, source: int, at: Instant) -> Snapsho
 def _a_star(
     plan: ContactPlan, source: int, target: int, at: Instant, objective: Objective
 ) -> SnapshotRoute | None:
-    kinds, light, contacts_of = plan.kinds, plan.light_time_ns, plan.contacts_of
+    kinds = plan.kinds
+    light = plan.light_time_ns
+    contacts_of = plan.contacts_of
     cost = objective.whole_cost
     ahead = _straight_line(plan, target, at)
     labels: dict[int, tuple[int, int, int]] = {source: (0, 0, source)}  # length, hops, before

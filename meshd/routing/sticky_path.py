@@ -51,7 +51,8 @@ def sticky_timeline(best: Timeline, stay: float = STRETCH_MAX) -> Timeline:
     if not 0 <= stay <= 10:
         raise InputError("bad-stay", f"a path may be 0 to 1000% longer than the best, not {stay:%}")
     samples = samples_of(best)
-    now, intervals = best.start, list[PathInterval]()
+    now = best.start
+    intervals = list[PathInterval]()
     while now < best.end:
         interval = best.at(now)
         path = longest_lived(best, now, stay) if interval.path else ()
@@ -73,18 +74,21 @@ def stickiness_cost(sticky: Timeline, best: Timeline) -> StickinessCost:
 
 def longest_lived(best: Timeline, at: Instant, stay: float) -> Path:
     """Of the paths at most `1 + stay` times as long as the best now, the one open for longest."""
-    ends, plan = (best.source, best.target), best.plan
+    ends = (best.source, best.target)
+    plan = best.plan
     kept = best.at(at).path
     now = np.array([at], dtype=np.int64)
     bound_ns = float(path_light_ns(plan, kept, now)[0]) * (1 + stay)
     rows = plan.open_rows(at)
     finishes = np.unique(plan.finish[rows])
-    low, high = int(np.searchsorted(finishes, open_until(plan, kept, at))), finishes.size
+    low = int(np.searchsorted(finishes, open_until(plan, kept, at)))
+    high = finishes.size
     while low + 1 < high:
         middle = (low + high) // 2
         route = route_over(plan, ends, at, rows[plan.finish[rows] >= finishes[middle]])
         if route is not None and route.one_way_ns <= bound_ns:
-            low, kept = middle, route.path
+            low = middle
+            kept = route.path
         else:
             high = middle
     return kept

@@ -59,7 +59,8 @@ class TableRequest:
         self, nodes: Iterable[NodeId], destination: NodeId, at: Instant
     ) -> NodeId | None:
         """Which of some nodes reaches a destination first without this one."""
-        here, there = self.vertex[self.node], self.vertex.get(destination)
+        here = self.vertex[self.node]
+        there = self.vertex.get(destination)
         if there is None:
             return None
         without = replace(self.overlay, absent=self.overlay.absent | {here}, _columns={})
@@ -76,8 +77,10 @@ class TableRequest:
         """The earliest arrivals everywhere for packets that may leave at an instant."""
         source = self.vertex[self.node]
         tree = earliest_arrival(self.plan, source, at, self.overlay, None, size_bytes)
-        first, names = first_hops(tree.labels, source), {v: n for n, v in self.vertex.items()}
-        entries, unreachable = [], []
+        first = first_hops(tree.labels, source)
+        names = {v: n for n, v in self.vertex.items()}
+        entries = []
+        unreachable = []
         for node, vertex in sorted(self.vertex.items()):
             state = tree.state(vertex)
             if node == self.node:
@@ -93,7 +96,8 @@ class TableRequest:
                 unreachable.append(node)
                 continue
             hop = tree.last_hop(int(first[state]))
-            arrive, hops = int(tree.labels.when[state]), int(tree.labels.hops[state])
+            arrive = int(tree.labels.when[state])
+            hops = int(tree.labels.hops[state])
             entries.append(ForwardingEntry(node, names[hop.node], hop.depart, arrive, hops))
         return ForwardingTable(self.node, at, tuple(entries), tuple(unreachable))
 

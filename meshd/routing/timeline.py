@@ -164,12 +164,16 @@ def _router_change(
 ) -> Instant:
     """Where, near the middle of three bounds, the router's path is first another than before."""
     first, change, last = bounds
-    low, high, step = change - 1, change, MILLISECOND
+    low = change - 1
+    high = change
+    step = MILLISECOND
     while low > first and path(low) != before:
-        low, step = max(first, low - step), 2 * step
+        low = max(first, low - step)
+        step = 2 * step
     step = MILLISECOND
     while high < last and path(high) == before:
-        high, step = min(last, high + step), 2 * step
+        high = min(last, high + step)
+        step = 2 * step
     while high - low > MILLISECOND:
         middle = (low + high) // 2
         low, high = (middle, high) if path(middle) == before else (low, middle)
@@ -225,7 +229,8 @@ def samples_of(timeline: Timeline, step: Duration | None = None) -> RttSamples:
     step = sample_step(timeline) if step is None else step
     check_step(step, timeline.end - timeline.start)
     instants = np.arange(timeline.start, timeline.end, step, dtype=np.int64)
-    rtt, hops = np.full(instants.size, math.nan), np.zeros(instants.size, dtype=np.int64)
+    rtt = np.full(instants.size, math.nan)
+    hops = np.zeros(instants.size, dtype=np.int64)
     for interval in timeline.intervals:
         first, last = np.searchsorted(instants, (interval.begin, interval.finish))
         if interval.path and first < last:
@@ -292,9 +297,11 @@ class _Search:
     links: UsableLinks
 
     def intervals(self, span: Span, progress: Progress) -> Iterator[PathInterval]:
-        now, length = span[0], _FIRST_WINDOW_NS
+        now = span[0]
+        length = _FIRST_WINDOW_NS
         path: Path = ()
-        step, first = self.trajectory.step_ns, self.trajectory.first
+        step = self.trajectory.step_ns
+        first = self.trajectory.first
         while now < span[1]:
             knot = first + step * ((now - first) // step + 1)
             finish = min(span[1], knot, now + length)
@@ -305,7 +312,8 @@ class _Search:
                 continue
             best, n_candidates = result
             yield from best
-            now, path = finish, best[-1].path
+            now = finish
+            path = best[-1].path
             if n_candidates <= _FEW_PATHS:
                 length = max(MILLISECOND, length * 3 // 2)
             progress(now)
@@ -348,7 +356,8 @@ class _Search:
         """The links of a path, if all are open in the whole window."""
         path_links = []
         for a, b in pairwise(path):
-            low, high = min(a, b), max(a, b)
+            low = min(a, b)
+            high = max(a, b)
             links = window.links
             always_open = np.flatnonzero((links.a == low) & (links.b == high) & window.whole)
             if always_open.size == 0:
@@ -396,7 +405,8 @@ def usable_links(plan: ContactPlan, source: int, target: int) -> UsableLinks:
     ground = np.array([kind == "ground" for kind in plan.kinds])
     ground[[source, target]] = False
     rows = np.flatnonzero(~(ground[plan.a] | ground[plan.b]))
-    a, b = plan.a[rows].astype(np.int64), plan.b[rows].astype(np.int64)
+    a = plan.a[rows].astype(np.int64)
+    b = plan.b[rows].astype(np.int64)
     return UsableLinks(a, b, plan.begin[rows], plan.finish[rows])
 
 
@@ -464,7 +474,8 @@ class PlanWindow:
         """The sites along a path of links."""
         sites = [source]
         for link in path:
-            a, b = int(self.links.a[link]), int(self.links.b[link])
+            a = int(self.links.a[link])
+            b = int(self.links.b[link])
             sites.append(b if a == sites[-1] else a)
         return tuple(sites)
 
@@ -505,7 +516,8 @@ def window_of(
 
 def _arcs(links: UsableLinks, motion: KnotStates) -> Arcs:
     link = np.arange(links.a.size)
-    site, peer = np.concatenate([links.a, links.b]), np.concatenate([links.b, links.a])
+    site = np.concatenate([links.a, links.b])
+    peer = np.concatenate([links.b, links.a])
     order = np.lexsort((peer, site))
     first = np.searchsorted(site[order], np.arange(motion.positions.shape[1] + 1))
     return Arcs(first.astype(np.int64), peer[order], np.concatenate([link, link])[order])
@@ -541,7 +553,8 @@ class LowerEnvelope:
     def pieces(self) -> Iterator[Piece]:
         """The best path from each change on, over the window; exact to a microsecond."""
         window = self.window
-        begin, finish = window.links.begin[self.links], window.links.finish[self.links]
+        begin = window.links.begin[self.links]
+        finish = window.links.finish[self.links]
         span = window.begin, window.finish
         for left, right in pairwise([span[0], *_inside(span, begin, finish), span[1]]):
             closed = (begin > left) | (finish < right)
@@ -557,7 +570,8 @@ class LowerEnvelope:
         takes = self.takes[paths]
         first, last = (takes @ cost for cost in self.objective.costs(lengths))
         leader = _leader(first, last)
-        first, last = first - first[leader], last - last[leader]
+        first = first - first[leader]
+        last = last - last[leader]
         up, down = self.objective.curvature(lengths)
         # How much a path's cost less the leader's may curve; the links that they share cancel.
         bend = (takes * (1 - takes[leader])) @ up + (takes[leader] * (1 - takes)) @ down

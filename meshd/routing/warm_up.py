@@ -81,7 +81,8 @@ def _warm_tables() -> None:
 def _warm_routes(plan: ContactPlan) -> None:
     """Every search from London to Sydney."""
     start = WINDOW[0]
-    london, sydney = plan.index_of("London"), plan.index_of("Sydney")
+    london = plan.index_of("London")
+    sydney = plan.index_of("Sydney")
     graph = graph_of(plan)
     assert graph is not None
     assert snapshot_tree(graph, london, start).one_way_ns(sydney) is not None
@@ -103,6 +104,7 @@ def load_compiled() -> None:
     start = WALKER_EPOCH
     sky = sky_from_preset("iridium", [find_city("London"), find_city("Sydney")])
     plan = build_plan(sky, policy_for(sky), start, start + MINUTE)
-    london, sydney = plan.index_of("London"), plan.index_of("Sydney")
+    london = plan.index_of("London")
+    sydney = plan.index_of("Sydney")
     assert earliest_arrival_at(plan, london, start, EMPTY, sydney).path(sydney)
     earliest_arrival(plan, london, start, standing)

@@ -56,7 +56,8 @@ def _knot_states(sky: Sky, instants: NDArray[np.int64]) -> NDArray[np.float64]:
         missing = np.isnan(states[0, knot, :, 0])
         position, velocity = states[:, 1 - knot, missing]
         rate = (np.linalg.norm(velocity, axis=1) / np.linalg.norm(position, axis=1))[:, None]
-        cos, sin = np.cos(rate * seconds), np.sin(rate * seconds)
+        cos = np.cos(rate * seconds)
+        sin = np.sin(rate * seconds)
         states[0, knot, missing] = position * cos + velocity / rate * sin
         states[1, knot, missing] = velocity * cos - position * rate * sin
     return states

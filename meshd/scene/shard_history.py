@@ -58,7 +58,8 @@ class ShardHistory:
     def end(self, at_s: float, job: str, shard: int, code: str) -> ShardBar | None:
         bar = self._open.get(job, {}).pop(shard, None)
         if bar is not None:
-            bar.finished_s, bar.code = at_s, code
+            bar.finished_s = at_s
+            bar.code = code
             self._touch(bar)
             if not self._open[job]:
                 del self._open[job]

@@ -40,7 +40,8 @@ class FrameSession:
     """At most `window` frames are under way. With `latest` a new frame replaces one that waits."""
 
     def __init__(self, window: int, *, latest: bool = False) -> None:
-        self._window, self._latest = window, latest
+        self._window = window
+        self._latest = latest
         self._count = 0
         self._due_since: Instant = 0
         self._frames: dict[int, ClientFrame] = {}
@@ -114,7 +115,10 @@ class FrameSession:
         frame = self._frames.get(reply.number)
         if frame is None or frame.reply is not None:
             return
-        frame.node, frame.reply, frame.answered_at, frame.inputs = node, reply, now, b""
+        frame.node = node
+        frame.reply = reply
+        frame.answered_at = now
+        frame.inputs = b""
         if isinstance(reply, Inferred):
             self._compute_ns = reply.compute_ns
             self._queues = {n: queue for n, queue in self._queues.items() if n in self._serving}
@@ -127,7 +131,8 @@ class FrameSession:
             return None
         del self._frames[frame.number]
         self._due_since = frame.answered_at
-        last, self._last = self._last, frame
+        last = self._last
+        self._last = frame
         if last is not None and last.node != frame.node and last.node not in self._serving:
             frame.gap_ns = max(0, frame.round_trip_ns - last.round_trip_ns)
         return frame

@@ -55,7 +55,9 @@ class Generation:
         self.attempt = 0
         self.silent: tuple[NodeId, ...] = ()
         """Nodes that the stages are to send around."""
-        self._names, self._client, self._drawing = (model, session), client, drawing
+        self._names = (model, session)
+        self._client = client
+        self._drawing = drawing
         self._is_copied = False
 
     @property
@@ -100,14 +102,16 @@ class Generation:
 
     def _pieces(self, position: int) -> list[int]:
         """Where each step from a position on begins."""
-        prompt, end = self.prompt_tokens, len(self.tokens)
+        prompt = self.prompt_tokens
+        end = len(self.tokens)
         aligned = range(position - position % CHUNK_TOKENS, prompt, CHUNK_TOKENS)
         first = max(position, prompt)
         rest = range(first, end, 1 if end - first <= SINGLES_MAX else CHUNK_TOKENS)
         return [*(aligned if position < prompt else ()), *rest]
 
     def _steps(self, position: int) -> list[Step]:
-        begins, last = self._pieces(position), len(self.tokens)
+        begins = self._pieces(position)
+        last = len(self.tokens)
         return [
             Step(
                 *self._names,
@@ -137,10 +141,12 @@ class SpokenText:
         """The new part of the whole text so far."""
         hits = [at for stop in self._stops if (at := text.find(stop)) >= 0]
         if hits:
-            text, self.has_stopped = text[: min(hits)], True
+            text = text[: min(hits)]
+            self.has_stopped = True
         elif not is_final:
             text = text.rstrip("\ufffd")
             heads = (stop[:size] for stop in self._stops for size in range(1, len(stop)))
             text = text[: len(text) - max((len(h) for h in heads if text.endswith(h)), default=0)]
-        new, self._said = text[self._said :], max(self._said, len(text))
+        new = text[self._said :]
+        self._said = max(self._said, len(text))
         return new

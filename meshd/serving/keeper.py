@@ -37,7 +37,8 @@ MISSED_MAX = 4
 LINGER_NS = 2 * SECOND
 """A replica stays loaded after it has given up its seat, for requests on their way."""
 
-BARRED_NS, RETRY_NS = 30 * SECOND, 5 * SECOND
+BARRED_NS = 30 * SECOND
+RETRY_NS = 5 * SECOND
 """A node that has failed gets no seat for so long; where it is the only one, it tries again."""
 
 CLIENT_NS = 10 * SECOND
@@ -47,7 +48,8 @@ CLIENTS_MAX = 1_024
 HAND_OVERS_MAX = 256
 """Remembered."""
 
-BUSY_HIGH, BUSY_LOW = 0.7, 0.4
+BUSY_HIGH = 0.7
+BUSY_LOW = 0.4
 """A place gets one more replica above the first, and one less if the rest stay below the second."""
 
 SETTLE_NS = 3 * SECOND
@@ -96,7 +98,10 @@ class Keeper:
         self.hand_over_count = 0
         self.failure: tuple[NodeId, ReplicaState] | None = None
         """The last, until a replica of that stage becomes ready."""
-        self._me, self._observer, self._pace, self._spec = me, observer, pace, deployment.spec
+        self._me = me
+        self._observer = observer
+        self._pace = pace
+        self._spec = deployment.spec
         self._seatings: dict[Place, Seating] = {}
         self._resized_at: dict[Place, Instant] = {}
         self._barred: dict[NodeId, Instant] = {}
@@ -131,7 +136,8 @@ class Keeper:
         replica = self.replicas.get((node, state.stage))
         if replica is None:
             return
-        replica.last, replica.missed = state, 0
+        replica.last = state
+        replica.missed = 0
         if state.state == "failed":
             self.failure, self._barred[node] = (node, state), now + BARRED_NS * self._pace
             replica.renew_at = now + RETRY_NS * self._pace
@@ -183,7 +189,8 @@ class Keeper:
         return Seating(place.name, stages, spares=is_chat, pace=self._pace)
 
     def _follow_load(self, place: Place, seating: Seating, now: Instant) -> None:
-        seats, deployment = seating.seats, self.deployment
+        seats = seating.seats
+        deployment = self.deployment
         if self._spec.kind == "chat" or now < self._resized_at.get(place, 0):
             return
         held = [seat.holder for seat in seats if seat.holder and self.is_loaded(seat.holder, 0)]

@@ -63,7 +63,9 @@ class Observer:
     """Reads outlooks from a router, between its events."""
 
     def __init__(self, me: NodeId, router: Router, policy: LinkPolicy | None) -> None:
-        self._me, self._router, self._policy = me, router, policy
+        self._me = me
+        self._router = router
+        self._policy = policy
 
     def outlook(self, place: Place, barred: Container[NodeId], now: Instant) -> Outlook:
         """Under a sky, satellites alone serve, unless there is none that could."""

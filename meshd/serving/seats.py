@@ -115,7 +115,8 @@ class Seating:
     ) -> tuple[Instant, NodeId] | None:
         if leaves_at - now > self._ahead_ns:
             return None
-        stays, early = outlook.stays(leaves_at), outlook.stays(leaves_at - 2 * self._margin_ns)
+        stays = outlook.stays(leaves_at)
+        early = outlook.stays(leaves_at - 2 * self._margin_ns)
         linked = {node: until for node, until in stays.items() if node in early}  # by the switch
         node = longest_stay(linked, taken) or longest_stay(stays, taken)
         if node is not None and (span := outlook.pass_at(node, leaves_at)):
@@ -135,5 +136,6 @@ def _much_nearer(
     node = outlook.nearest(taken)
     if node is None or seat.holder is None or seat.holder not in outlook.delays:
         return None
-    near_ns, far_ns = outlook.delays[node], outlook.delays[seat.holder]
+    near_ns = outlook.delays[node]
+    far_ns = outlook.delays[seat.holder]
     return (now, node) if max(2 * near_ns, near_ns + NEARER_NS) < far_ns else None

@@ -64,7 +64,8 @@ class _ElementSet(NamedTuple):
     @property
     def rank(self) -> tuple[Instant, bytes]:
         """Of several authors' sets the newest epoch counts, but no later than its issue."""
-        epoch, issued_at = self.elements.epoch, self.source.said_at
+        epoch = self.elements.epoch
+        issued_at = self.source.said_at
         return min(epoch, issued_at or epoch), print_of(self.elements)
 
 
@@ -114,8 +115,10 @@ class ElementSchedule:
         """
         if not isinstance(self.sky.satellites, Sgp4):
             raise InputError("bad-elements", "the satellites of this sky have no elements")
-        current, sites = self._last_sets(update.at), self._sites()
-        accepted, refused = [], []
+        current = self._last_sets(update.at)
+        sites = self._sites()
+        accepted = []
+        refused = []
         for new in update.sets:
             e = new.elements
             site = sites.get(_key(e))

@@ -23,7 +23,8 @@ _MU_KM3_S2 = 398_600.8
 _EARTH_RADIUS_KM = 6_378.135
 _MEAN_MOTION_MIN = 0.03  # rev/day; the Moon makes 0.037
 _BSTAR_MAX = 10.0  # 1/Earth radii; the largest of a real catalogue of 8,325 is below 1
-_NEWER, _SAME_EPOCH = "a newer set is there", "another set of the same epoch comes first"
+_NEWER = "a newer set is there"
+_SAME_EPOCH = "another set of the same epoch comes first"
 _MEAN_MOTION_MAX = 18.0  # rev/day; a circular orbit at the surface makes 17.04
 
 
@@ -156,7 +157,8 @@ def make_catalog(
     The same set twice is no fault: files overlap. Raises InputError "empty-catalog" when nothing is
     usable and "catalog-too-large" beyond CATALOG_ELEMENTS_MAX.
     """
-    rejected, entries = list(refused), tuple(entries)
+    rejected = list(refused)
+    entries = tuple(entries)
     check_count(len(entries))
     newest: dict[tuple[int, str], tuple[int, Elements]] = {}
     for line, e in entries:

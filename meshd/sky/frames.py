@@ -67,12 +67,14 @@ def _turned(turn: FloatArray, vectors: FloatArray) -> FloatArray:
 
 def _from_fixed(instants: IntArray, positions: FloatArray, velocities: FloatArray) -> States:
     angle = gmst_rad(instants)
-    c, s = np.cos(angle), np.sin(angle)
+    c = np.cos(angle)
+    s = np.sin(angle)
 
     def spun(v: FloatArray) -> FloatArray:
         return np.stack([c * v[:, 0] - s * v[:, 1], s * v[:, 0] + c * v[:, 1], v[:, 2]], axis=1)
 
-    inertial, moving = spun(positions), spun(velocities)
+    inertial = spun(positions)
+    moving = spun(velocities)
     moving[:, 0] -= EARTH_ROTATION_RAD_S * inertial[:, 1]
     moving[:, 1] += EARTH_ROTATION_RAD_S * inertial[:, 0]
     return inertial, moving

@@ -62,7 +62,8 @@ def _of_states(positions: FloatArray, velocities: FloatArray) -> FloatArray:
 
     The argument of latitude is the true one, which is the mean one on a circle.
     """
-    r, v = positions[0], velocities[0]
+    r = positions[0]
+    v = velocities[0]
     radius = np.linalg.norm(r, axis=1)
     normal = np.cross(r, v)
     normal /= np.linalg.norm(normal, axis=1)[:, None]

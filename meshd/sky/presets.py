@@ -207,12 +207,14 @@ def _cluster() -> tuple[Shell, ...]:
     On an orbit of eccentricity e a satellite circles the mean one on an ellipse of a e by 2 a e;
     all have one plane and one semi-major axis, so J2 turns the whole without tearing it.
     """
-    tilt_deg, node_deg = round(sun_synchronous_deg(650.0), 3), round(_DUSK_DEG, 3)
+    tilt_deg = round(sun_synchronous_deg(650.0), 3)
+    node_deg = round(_DUSK_DEG, 3)
     shells = [Shell("suncatcher", 1, 1, 650.0, tilt_deg, "delta", 0, raan_offset_deg=node_deg)]
     for ring in range(1, 5):
         for place in range(8 * ring):
             perigee_deg = place * 360.0 / (8 * ring)
-            apogee_km, perigee_km = 650.0 + 0.125 * ring, 650.0 - 0.125 * ring
+            apogee_km = 650.0 + 0.125 * ring
+            perigee_km = 650.0 - 0.125 * ring
             shells.append(
                 replace(
                     shells[0],

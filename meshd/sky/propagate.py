@@ -95,19 +95,25 @@ class Sgp4:
 
     def during(self, start: Instant, end: Instant) -> Sgp4:
         """With only the sets that count at some instant of [start, end)."""
-        every, records, history = list(self.elements), list(self._records), {}
+        every = list(self.elements)
+        records = list(self._records)
+        history = {}
         for site, sets in self.history.items():
             first, last = set_numbers(sets, np.array([start, end - 1])).tolist()
-            every[site], records[site] = sets[last], _satrec_of_numbers(sets[last])
+            every[site] = sets[last]
+            records[site] = _satrec_of_numbers(sets[last])
             if first < last:
                 history[site] = sets[first : last + 1]
         return Sgp4(tuple(every), tuple(records), {}, history)
 
     def changed(self, elements: Mapping[int, Elements]) -> Sgp4:
         """The same satellites, some of them with other elements."""
-        every, records, prints = list(self.elements), list(self._records), list(self._prints())
+        every = list(self.elements)
+        records = list(self._records)
+        prints = list(self._prints())
         for satellite, own in elements.items():
-            every[satellite], records[satellite] = own, satrec(own)
+            every[satellite] = own
+            records[satellite] = satrec(own)
             prints[satellite] = print_of(own)
         history = {site: sets for site, sets in self.history.items() if site not in elements}
         return Sgp4(tuple(every), tuple(records), {"prints": prints}, history)
@@ -256,7 +262,8 @@ def set_numbers(sets: Sequence[Elements], instants: IntArray) -> IntArray:
 def _satrec_of_numbers(e: Elements) -> Any:
     record = Satrec()
     jd, fraction = julian_date(e.epoch)
-    minutes_per_day, radians = 1_440.0, math.pi / 180
+    minutes_per_day = 1_440.0
+    radians = math.pi / 180
     rate = 2 * math.pi / minutes_per_day  # rad/min in one rev/day
     record.sgp4init(
         WGS72,

@@ -191,7 +191,8 @@ def sky_from_folder(folder: HypatiaFolder, stations: Sequence[GroundStation] = (
     links = ", ".join(f"{f.name}={getattr(folder.wiring, f.name)!r}" for f in fields(FixedLinks))
     wiring_digest = hashlib.sha256(f"Wiring({links})".encode()).hexdigest()
     content = f"catalog {folder.catalog.digest}\nwiring {wiring_digest}\n"
-    satellites, names = Sgp4.of(folder.catalog.elements), site_names(folder.catalog.elements)
+    satellites = Sgp4.of(folder.catalog.elements)
+    names = site_names(folder.catalog.elements)
     return _sky(satellites, names, (*folder.stations, *more), (), content, folder.wiring)
 
 
@@ -264,7 +265,9 @@ def _find(folded: str, index: Mapping[str, int], shells: tuple[Shell, ...]) -> i
     match = _IN_SHELL.fullmatch(folded) if site is None and shells else None
     if match is None:
         return site
-    plane, slot, base = int(match["plane"]), int(match["slot"]), 0
+    plane = int(match["plane"])
+    slot = int(match["slot"])
+    base = 0
     for shell in shells:
         if fold(shell.name) == match["shell"] and plane <= shell.planes and slot <= shell.slots:
             return base + (plane - 1) * shell.slots + slot - 1

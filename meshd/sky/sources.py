@@ -139,7 +139,10 @@ def _read_all(
     documents: Iterable[Document | RejectedEntry],
 ) -> tuple[list[tuple[str, Catalog]], list[Segment], list[RejectedEntry], list[str]]:
     """Catalogues with their files, tables, what was refused, and warnings."""
-    catalogs, segments, refused, doubts = [], list[Segment](), [], list[str]()
+    catalogs = []
+    segments = list[Segment]()
+    refused = []
+    doubts = list[str]()
     states = 0
     for document in documents:
         if isinstance(document, RejectedEntry):

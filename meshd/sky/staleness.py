@@ -70,7 +70,8 @@ def ages(elements: Sequence[Elements], at: Instant) -> Ages | None:
 
 def describe_stale_elements(elements: Sequence[Elements], at: Instant) -> list[str]:
     """A line for each band of altitudes whose elements are too old at an instant, with the cost."""
-    warnings, least_km = [], 0.0
+    warnings = []
+    least_km = 0.0
     altitude = [semi_major_axis_km(e.mean_motion_rev_day) - EARTH_RADIUS_KM for e in elements]
     for band in _BANDS:
         own = [e for e, h in zip(elements, altitude, strict=True) if least_km <= h < band.below_km]
@@ -101,7 +102,8 @@ def _cost(band: _Band, age_ns: Duration) -> str:
     for (d0, m0, p0), (d1, m1, p1) in pairwise(band.drift_km):
         if days <= d1:
             share = (days - d0) / (d1 - d0)
-            median, most = m0 + share * (m1 - m0), p0 + share * (p1 - p0)
+            median = m0 + share * (m1 - m0)
+            most = p0 + share * (p1 - p0)
             return f"then off by about {median:.0f} km along the track, 1 in 20 by {most:.0f} km"
     if age_ns > _LOST_NS:
         return "the place of a satellite on its orbit is unknown then"

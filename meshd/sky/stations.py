@@ -83,7 +83,8 @@ def to_inertial(fixed: FloatArray, instants: IntArray) -> FloatArray:
     Polar motion (about 10 m) is left out.
     """
     angle = gmst_rad(instants)[:, None]
-    c, s = np.cos(angle), np.sin(angle)
+    c = np.cos(angle)
+    s = np.sin(angle)
     return np.stack(
         [
             c * fixed[:, 0] - s * fixed[:, 1],
@@ -97,8 +98,10 @@ def to_inertial(fixed: FloatArray, instants: IntArray) -> FloatArray:
 def to_fixed(inertial: FloatArray, instants: IntArray) -> FloatArray:
     """Inertial vectors (K, n, 3) at instants (K,) turned into the Earth-fixed frame."""
     angle = gmst_rad(instants)[:, None]
-    c, s = np.cos(angle), np.sin(angle)
-    x, y = inertial[..., 0], inertial[..., 1]
+    c = np.cos(angle)
+    s = np.sin(angle)
+    x = inertial[..., 0]
+    y = inertial[..., 1]
     return np.stack([c * x + s * y, c * y - s * x, inertial[..., 2]], axis=-1)
 
 
@@ -129,7 +132,8 @@ def geodetic(fixed: FloatArray) -> tuple[float, float, float]:
 
 def great_circle_km(a: GroundStation, b: GroundStation) -> float:
     """Length of the great circle between two stations on the mean sphere (haversine)."""
-    lat_a, lat_b = math.radians(a.latitude_deg), math.radians(b.latitude_deg)
+    lat_a = math.radians(a.latitude_deg)
+    lat_b = math.radians(b.latitude_deg)
     half_lat = (lat_b - lat_a) / 2
     half_lon = math.radians(b.longitude_deg - a.longitude_deg) / 2
     h = math.sin(half_lat) ** 2 + math.cos(lat_a) * math.cos(lat_b) * math.sin(half_lon) ** 2

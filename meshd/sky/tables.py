@@ -201,13 +201,16 @@ def motion_of(segment: Segment) -> Motion:
 
 def _centre(states: FloatArray) -> FloatArray:
     """The equation of the centre, true less mean anomaly, of each state (n, 6)."""
-    r, v = states[:, :3], states[:, 3:]
+    r = states[:, :3]
+    v = states[:, 3:]
     radius = np.linalg.norm(r, axis=1)
-    radial, square = np.sum(r * v, axis=1), np.sum(v * v, axis=1)
+    radial = np.sum(r * v, axis=1)
+    square = np.sum(v * v, axis=1)
     momentum = np.linalg.norm(np.cross(r, v), axis=1)
     axis = 1 / (2 / radius - square / MU_KM3_S2)
     # e cos E and e sin E, then Kepler; E less true anomaly by its half-angle's tangent.
-    x, y = 1 - radius / axis, radial / np.sqrt(MU_KM3_S2 * np.abs(axis))
+    x = 1 - radius / axis
+    y = radial / np.sqrt(MU_KM3_S2 * np.abs(axis))
     e = np.hypot(x, y)
     eccentric = np.arctan2(y, x)
     true = np.arctan2(momentum * radial / MU_KM3_S2, momentum**2 / MU_KM3_S2 - radius)

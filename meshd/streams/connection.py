@@ -15,12 +15,14 @@ from dataclasses import dataclass
 from protocols.stream import SEGMENT_BYTES_MAX, WINDOW_BYTES, Segment, Target
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 
-ACK_DELAY_NS, LARGE_ACK_DELAY_NS = 200 * MILLISECOND, 20 * MILLISECOND
+ACK_DELAY_NS = 200 * MILLISECOND
+LARGE_ACK_DELAY_NS = 20 * MILLISECOND
 """An acknowledgement waits so long for bytes to travel with: less for a large segment, whose sender
 sets its window by the round trip.
 """
 
-RESEND_MIN_NS, RESEND_MAX_NS = 500 * MILLISECOND, 8 * SECOND
+RESEND_MIN_NS = 500 * MILLISECOND
+RESEND_MAX_NS = 8 * SECOND
 KEEPALIVE_NS = 10 * SECOND
 
 SILENCE_MAX_NS = 120 * SECOND
@@ -29,7 +31,8 @@ SILENCE_MAX_NS = 120 * SECOND
 QUEUE_NS = 50 * MILLISECOND
 """The window shrinks while a round trip takes this much longer than twice the shortest."""
 
-FLIGHT_MIN_BYTES, FLIGHT_FIRST_BYTES = 2 * SEGMENT_BYTES_MAX, 8 * SEGMENT_BYTES_MAX
+FLIGHT_MIN_BYTES = 2 * SEGMENT_BYTES_MAX
+FLIGHT_FIRST_BYTES = 8 * SEGMENT_BYTES_MAX
 SEGMENTS_MAX = 1_024
 """In flight, and waiting at a receiver for an earlier one."""
 
@@ -85,7 +88,8 @@ class Connection:
         self._unsent = bytearray()
         self._is_finishing = self._is_fin_sent = False
         self._flight: deque[_Sent] = deque()
-        self._offset, self._limit = 0, WINDOW_BYTES
+        self._offset = 0
+        self._limit = WINDOW_BYTES
         self._round_trips = _RoundTrips()
         self._resend_at: Instant = 0
         self._timeouts = 0
@@ -138,7 +142,8 @@ class Connection:
     # --- the mesh's side --------------------------------------------------------------------------
 
     def on_heard(self, now: Instant) -> None:
-        self._heard_at, self.target = now, None
+        self._heard_at = now
+        self.target = None
 
     def on_segment(self, segment: Segment, now: Instant) -> None:
         self.on_heard(now)
@@ -164,11 +169,13 @@ class Connection:
             self._resend_at = now + self._round_trips.timeout_ns(self._timeouts)
         for sent in self._again:
             sent.is_resent = True
-        leaving, self._again = [*self._again, *self._cut(now)], []
+        leaving = [*self._again, *self._cut(now)]
+        self._again = []
         if not leaving and self._owes_ack(now):
             leaving = [_Sent(self._offset, b"", False, now)]
         if leaving:
-            self._spoke_at, self._ack_at = now, None
+            self._spoke_at = now
+            self._ack_at = None
             self._told_ack, self._told_read = self._received, self._read
         state = self._received, self._read + WINDOW_BYTES, self.target
         return [Segment(self.stream, sent.offset, sent.data, sent.fin, *state) for sent in leaving]
@@ -223,7 +230,8 @@ class Connection:
         self._resend_at = now + self._round_trips.timeout_ns(0)
 
     def _on_bytes(self, segment: Segment) -> None:
-        offset, size = segment.offset, len(segment.data)
+        offset = segment.offset
+        size = len(segment.data)
         is_new = offset >= self._received and offset not in self._early and not self._has_fin
         is_crowded = len(self._early) >= SEGMENTS_MAX or self._early_bytes + size > WINDOW_BYTES
         if not is_new or offset + size > self._read + WINDOW_BYTES:

@@ -152,7 +152,8 @@ class Trust:
         return certificate
 
     def _check(self, statement: Statement, now: Instant) -> None:
-        author, body = NodeId(statement.author), statement.body
+        author = NodeId(statement.author)
+        body = statement.body
         if isinstance(body, Orbit):
             self._check_orbit(author, body, now)
         elif isinstance(body, Revocations):

@@ -81,7 +81,8 @@ class WorkerProcess:
             raise MeshError("crashed", message)
 
     async def _wait_ready(self, pid: int) -> bool:
-        watchdog, used_s = Watchdog(STALL_S, trio.current_time()), 0.0
+        watchdog = Watchdog(STALL_S, trio.current_time())
+        used_s = 0.0
         while not watchdog.has_stalled(used_s, trio.current_time()):
             with trio.move_on_after(STALL_S) as waiting:
                 answer = await self.receive()
@@ -146,7 +147,8 @@ class WorkerProcess:
         given = len(self._shard.inputs) + 2 * len(self._shard.files)
         work = self.run_folder.work
         sent = {work / place / path for path, _ in self._shard.files for place in ("", "files")}
-        files, size = 0, 0
+        files = 0
+        size = 0
         for folder, _, names in os.walk(self.run_folder.work):
             files += 1 + len(names)
             if files > files_max + 2 * given:
@@ -170,7 +172,9 @@ class WorkerProcess:
 
     async def kill(self) -> None:
         """End it with all it started, reap it, empty its folder. Cancellation waits for that."""
-        process, self._process, self._ready = self._process, None, False
+        process = self._process
+        self._process = None
+        self._ready = False
         if process is None:
             return
         assert process.stdin is not None and process.stdout is not None

@@ -84,8 +84,10 @@ async def open_resident(parent: Path, files: Mapping[str, Path]) -> AsyncIterato
 
     Raises MeshError "crashed".
     """
-    folder, process = None, None
-    ours, theirs = None, None
+    folder = None
+    process = None
+    ours = None
+    theirs = None
     try:
         try:
             await trio.Path(parent).mkdir(mode=0o700, exist_ok=True)

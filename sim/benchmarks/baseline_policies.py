@@ -55,10 +55,12 @@ class Oracle(PlacementPolicy):
         return now
 
     def place(self, home: int, shards: Sequence[BenchmarkShard], now: Instant) -> None:
-        back, over = self._run.mesh.delay_ns[home], self._run.mesh.tree(home)[1]
+        back = self._run.mesh.delay_ns[home]
+        over = self._run.mesh.tree(home)[1]
         ready = self._run.link_queues.heads(home, now) + 2 * back + self._transfer_ns
         ready[home] = now
-        first, speed = self._free.min(axis=1), self._speed
+        first = self._free.min(axis=1)
+        speed = self._speed
         if self._run.world.crafts:
             first = np.maximum(
                 first, [power.begins_at if power else 0 for _, power in self._run.power_states]
@@ -78,7 +80,8 @@ class Oracle(PlacementPolicy):
 
     def on_load_changed(self, node: int, now: Instant) -> None:
         """Update its slots: shards may be late, or begin in another order."""
-        schedule, speed = self._run.schedules[node], self._run.hosts[node].speed
+        schedule = self._run.schedules[node]
+        speed = self._run.hosts[node].speed
         running, waits = schedule.view()
         times = [
             now + self.left_ns(shard, now - task.begun_at, speed)

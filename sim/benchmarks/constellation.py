@@ -15,9 +15,11 @@ from meshd.sky.propagate import EARTH_RADIUS_KM
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant
 from sim.engine.random_streams import random_fraction
 
-PLANES, SLOTS = 24, 22
+PLANES = 24
+SLOTS = 22
 SATELLITES = PLANES * SLOTS
-ALTITUDE_KM, INCLINATION_DEG = 550.0, 53.0
+ALTITUDE_KM = 550.0
+INCLINATION_DEG = 53.0
 CITIES = 40
 RATE_BPS = 25_000_000_000
 
@@ -69,7 +71,8 @@ class ConstellationSnapshot:
         and the first hop to each satellite.
         """
         if home not in self._trees:
-            steps, first_hops = [], np.full(SATELLITES, home)
+            steps = []
+            first_hops = np.full(SATELLITES, home)
             for node in np.argsort(self.delay_ns[home], kind="stable").tolist()[1:]:
                 before = int(self._before[home, node])
                 steps.append((node, before, *self.light[before, node]))
@@ -98,7 +101,8 @@ class LinkQueues:
 
     def heads(self, home: int, now: Instant) -> NDArray[np.int64]:
         """When a first byte that is sent now would arrive at each satellite."""
-        free, heads = self._free, [now] * SATELLITES
+        free = self._free
+        heads = [now] * SATELLITES
         for node, before, link, light_ns in self._mesh.tree(home)[0]:
             head = heads[before]
             heads[node] = (free[link] if free[link] > head else head) + light_ns
@@ -117,7 +121,8 @@ def _positions(turn: float) -> FloatArray:
     node = 2 * np.pi * (plane / PLANES + turn)
     along = 2 * np.pi * (slot / SLOTS + plane / SATELLITES + 7 * turn)
     tilt = np.radians(INCLINATION_DEG)
-    x, y = np.cos(along), np.sin(along) * np.cos(tilt)
+    x = np.cos(along)
+    y = np.sin(along) * np.cos(tilt)
     unit = np.stack(
         [
             x * np.cos(node) - y * np.sin(node),

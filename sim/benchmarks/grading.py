@@ -85,7 +85,9 @@ class Exam:
         plan = build_plan(self.sky, policy, self.instants.start, self.instants.stop + LIFETIME_NS)
         plan_s = time.process_time() - began
         for number, rule in enumerate(rules):
-            find, ways, began = _finder(plan, rule), [], time.process_time()
+            find = _finder(plan, rule)
+            ways = []
+            began = time.process_time()
             for at in self.instants:
                 ways.append([find(pair, at) for pair in self.pairs])
                 advance((number + len(ways) / len(self.instants)) / len(rules))

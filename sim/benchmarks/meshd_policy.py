@@ -39,8 +39,11 @@ class RouterStub:
     def __init__(
         self, run: PlacementRun, home: int, names: list[NodeId], link_load: LinkLoad
     ) -> None:
-        self._run, self._home, self._names = run, home, names
-        self.plan, self.link_load = run.sky, link_load
+        self._run = run
+        self._home = home
+        self._names = names
+        self.plan = run.sky
+        self.link_load = link_load
         vertex = {name: place for place, name in enumerate(names)}
         self._binding = NodeIndex(vertex, dict(enumerate(names)), frozenset())
         self._delays: dict[NodeId, Delays] = {}
@@ -60,7 +63,8 @@ class RouterStub:
 
     @property
     def suspects(self) -> set[NodeId]:
-        run, home = self._run, self._home
+        run = self._run
+        home = self._home
         return {
             self._names[node] for node in run.dead if run.now >= run.failure_known_at(home, node)
         }
@@ -72,7 +76,9 @@ class SubmitterState:
     def __init__(
         self, run: PlacementRun, home: int, names: list[NodeId], link_load: LinkLoad
     ) -> None:
-        self._run, self._home, self._names = run, home, names
+        self._run = run
+        self._home = home
+        self._names = names
         router: Any = RouterStub(run, home, names, link_load)
         self.loads = LoadTable(names[home], router, (KIND,))
         self.transfer_costs = TransferCosts(names[home], router)
@@ -120,7 +126,8 @@ class MeshdPolicy(PlacementPolicy):
         return min(lapse, gone_at) if gone_at > now else lapse
 
     def place(self, home: int, shards: Sequence[BenchmarkShard], now: Instant) -> None:
-        submitter, run = self._submitters[home], self._run
+        submitter = self._submitters[home]
+        run = self._run
         submitter.read_beacons(now)
         size = run.world.input_bytes
         lots = [Lot(run.expect(shard), (), size) for shard in shards]
@@ -182,7 +189,8 @@ class MeshdPolicy(PlacementPolicy):
         submitter = self._submitters[home]
         for auction in submitter.auctions.take_results():
             for index, node in auction.nodes.items():
-                shard, lot = auction.subject[index], auction.lots[index]
+                shard = auction.subject[index]
+                lot = auction.lots[index]
                 if node is None:
                     self._run.call_at(now + 10**9, self.place, home, [shard])
                     continue
@@ -196,7 +204,8 @@ class MeshdPolicy(PlacementPolicy):
     # --- stealing -------------------------------------------------------------------------------
 
     def on_idle(self, node: int, now: Instant) -> None:
-        run, delays = self._run, self._run.mesh.delays[node]
+        run = self._run
+        delays = self._run.mesh.delays[node]
         numbers = run.latest_beacons(node, now).tolist()
         neighbours = [
             (self._names[other], run.beacon_of(other, numbers[other])[0], delays[other])
@@ -223,7 +232,8 @@ class MeshdPolicy(PlacementPolicy):
         shard, attempt = key
         if shard.attempt != attempt:
             return
-        run, home = self._run, shard.job.home
+        run = self._run
+        home = shard.job.home
         loads = self._submitters[home].loads
         loads.on_ended(self._names[node], shard)
         loads.on_sent(self._names[thief], shard, run.expect(shard), now)

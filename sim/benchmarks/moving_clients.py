@@ -120,7 +120,9 @@ def simulate_clients(
 ) -> ClientsOutcome:
     """Over the whole plan. Half of the clients start near a region, half anywhere."""
     assert plan.trajectory is not None
-    rng, outcome, crowd = Random(seed), ClientsOutcome(), Counter[tuple[int, int]]()
+    rng = Random(seed)
+    outcome = ClientsOutcome()
+    crowd = Counter[tuple[int, int]]()
     seconds = np.arange(plan.start, plan.end, SECOND)
     fixed = ecef_km([find_city(name) for name in REGIONS])
     regions = to_inertial(fixed / np.linalg.norm(fixed, axis=1, keepdims=True), seconds)
@@ -134,10 +136,8 @@ def simulate_clients(
         cosine = np.einsum("tk,trk->tr", region_centre(client.region, seconds), regions).max(1)
         outcome.region_km.append(EARTH_MEAN_RADIUS_KM * np.arccos(np.minimum(cosine, 1)))
         crowd.update(enumerate(serving[::60].tolist()))
-    outcome.frames, outcome.busiest = (
-        load.clients * len(seconds) * load.frames_hz,
-        max(crowd.values()),
-    )
+    outcome.frames = load.clients * len(seconds) * load.frames_hz
+    outcome.busiest = max(crowd.values())
     sample = rng.sample(outcome.switches, min(load.sampled, len(outcome.switches)))
     for antennas in (2, 1):
         outcome.samples[antennas] = [
@@ -148,10 +148,8 @@ def simulate_clients(
 
 def _course(rng: Random, start: Instant, *, is_near: bool) -> RegionSpec:
     height = math.sin(math.radians(LATITUDE_MAX_DEG))
-    latitude, longitude = (
-        math.degrees(math.asin(rng.uniform(-height, height))),
-        rng.uniform(-180, 180),
-    )
+    latitude = math.degrees(math.asin(rng.uniform(-height, height)))
+    longitude = rng.uniform(-180, 180)
     if is_near:
         cities = [find_city(name) for name in REGIONS]
         city = rng.choice([each for each in cities if abs(each.latitude_deg) < LATITUDE_MAX_DEG])
@@ -167,7 +165,9 @@ class _Client:
 
     def __init__(self, plan: ContactPlan, policy: LinkPolicy, region: RegionSpec) -> None:
         assert plan.trajectory is not None
-        self.region, self._plan, self._trajectory = region, plan, plan.trajectory
+        self.region = region
+        self._plan = plan
+        self._trajectory = plan.trajectory
         in_view = visible_from_centre(plan.trajectory, region, policy).by_site
         passes = {NodeId(str(site)): spans for site, spans in in_view.items()}
         self._outlook = Outlook(dict.fromkeys(passes, 0), passes)
@@ -179,7 +179,9 @@ class _Client:
 
     def follow(self, loading_ns: Duration) -> tuple[int, list[Switch]]:
         """The first satellite, and all hand-overs. The keeper looks whenever it has a reason."""
-        seating, now, switches = Seating("", [0], spares=False), self._plan.start, list[Switch]()
+        seating = Seating("", [0], spares=False)
+        now = self._plan.start
+        switches = list[Switch]()
         ready_at: dict[NodeId, Instant] = {}
         first = 0
         while now < self._plan.end:
@@ -220,8 +222,10 @@ class _FramesAround:
     """
 
     def __init__(self, plan: ContactPlan, switch: Switch, antennas: int, load: ClientLoad) -> None:
-        self._switch, self._load = switch, load
-        self._old, self._new = NodeId(str(switch.before)), NodeId(str(switch.after))
+        self._switch = switch
+        self._load = load
+        self._old = NodeId(str(switch.before))
+        self._new = NodeId(str(switch.after))
         self._directory = Directory("", None, (Seat("", 0, self._old, self._new, switch.at),))
         keeps_old = antennas > 1 and not switch.unseen_ns
         self._old_ends = switch.at + AROUND_NS if keeps_old else switch.at - switch.dark_ns
@@ -238,7 +242,8 @@ class _FramesAround:
         self._round_trips: list[tuple[Instant, Duration]] = []
 
     def run(self, rng: Random) -> SampledSwitch:
-        switch, interval_ns = self._switch, SECOND // self._load.frames_hz
+        switch = self._switch
+        interval_ns = SECOND // self._load.frames_hz
         begin = switch.at - switch.dark_ns - AROUND_NS + rng.randrange(interval_ns)
         instants = range(begin, switch.at + AROUND_NS, interval_ns)
         for at in instants:

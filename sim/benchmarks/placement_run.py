@@ -101,7 +101,8 @@ class PlacementRun:
     def __init__(
         self, world: PlacementWorkload, seed: int, policy: Callable[[PlacementRun], PlacementPolicy]
     ) -> None:
-        self.world, self.seed = world, seed
+        self.world = world
+        self.seed = seed
         self.mesh = snapshot_of(seed)
         self.hosts = hosts_of(seed)
         self.link_queues = LinkQueues(self.mesh)
@@ -175,7 +176,8 @@ class PlacementRun:
         self.call_at(now + self.mesh.delays[home][node], self._offered, shard, shard.attempt, node)
 
     def _offered(self, shard: BenchmarkShard, attempt: int, node: int, now: Instant) -> None:
-        home, key = shard.job.home, (shard, attempt)
+        home = shard.job.home
+        key = (shard, attempt)
         if attempt != shard.attempt:
             return
         if node in self.dead:
@@ -333,7 +335,8 @@ class PlacementRun:
         last = max(0, int(numbers.max()))
         first = max(0, int(numbers.min()))
         window = self._published[first : last + 1]
-        rows, columns = np.maximum(numbers, 0) - first, np.arange(SATELLITES)
+        rows = np.maximum(numbers, 0) - first
+        columns = np.arange(SATELLITES)
         waits = np.stack([waits for waits, _, _ in window])[rows, columns]
         return waits, np.stack([busy for _, busy, _ in window])[rows, columns]
 
@@ -342,7 +345,8 @@ class PlacementRun:
     def _schedule_failures(self) -> None:
         rng = random_stream(self.seed, "judge", "failures")
         for node in range(SATELLITES):
-            fails, at = rng.random() < self.world.failing, rng.randrange(self.world.span_ns)
+            fails = rng.random() < self.world.failing
+            at = rng.randrange(self.world.span_ns)
             if fails:
                 self.call_at(at, self._fail, node)
 
@@ -367,7 +371,8 @@ class PlacementRun:
 
     def _lost(self, shard: BenchmarkShard, node: int, now: Instant) -> None:
         shard.attempt += 1
-        home, lease_ns = shard.job.home, lease_length_ns(shard.expected_ns)
+        home = shard.job.home
+        lease_ns = lease_length_ns(shard.expected_ns)
         lapse = now + lease_ns - lease_ns // 6  # renewed half an interval ago on average
         missed_at = self._policy.failure_noticed_at(home, node, lapse, now)
         self.call_at(missed_at, self._policy.place, home, [shard])

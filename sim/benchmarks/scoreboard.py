@@ -15,7 +15,9 @@ from sim.benchmarks.workloads import WORKLOADS
 from sim.sweep.bootstrap import ConfidenceInterval, median_interval
 from sim.sweep.workers import fresh_processes
 
-ORACLE, OURS, WITHOUT_POWER = "oracle", "meshd", "sun-blind"
+ORACLE = "oracle"
+OURS = "meshd"
+WITHOUT_POWER = "sun-blind"
 
 POLICIES: dict[str, Callable[[PlacementRun], PlacementPolicy]] = {
     ORACLE: Oracle,

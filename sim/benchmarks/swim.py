@@ -27,7 +27,8 @@ SUSPICION_MULT = 4
 HEADER_BYTES = 28 + 4
 """Of UDP and IP, and of a compound message."""
 
-PING_BYTES, UPDATE_BYTES = 40, 60
+PING_BYTES = 40
+UPDATE_BYTES = 60
 
 SwimState: TypeAlias = Literal["alive", "suspect", "dead"]
 SwimUpdate: TypeAlias = tuple[SwimState, int, int]
@@ -61,7 +62,9 @@ class SwimGroup:
         self.deaths: list[tuple[Instant, int, int]] = []
         """(instant, declared by, member)."""
         self.members = [SwimMember() for _ in range(count)]
-        self._delay, self._loss, self._rng = delay, loss, rng
+        self._delay = delay
+        self._loss = loss
+        self._rng = rng
         self._queue: list[tuple[Instant, int, Callable[..., None], tuple[Any, ...]]] = []
         self._number = self._probe = 0
         self.suspicion_ns = round(SUSPICION_MULT * max(1.0, math.log10(count)) * PROBE_NS)

@@ -101,7 +101,8 @@ def _cell(cell: MetricCell, runs: int) -> Text:
 
 
 def _interval(difference: ConfidenceInterval) -> str:
-    low, high = difference.low, difference.high
+    low = difference.low
+    high = difference.high
     if low is None or high is None or low == high == 0:
         return ""
     return f" [{_signed(low)} to {_signed(high)}]"

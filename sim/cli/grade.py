@@ -84,7 +84,9 @@ def grade(
             split_places(stations or [CITIES])
         )
         assert context.loaded is not None and context.policy is not None
-        sky, length, step = context.loaded.sky, parse_duration(duration), parse_duration(every)
+        sky = context.loaded.sky
+        length = parse_duration(duration)
+        step = parse_duration(every)
         epochs = sky.satellites.epochs()
         at = context.at(start) if start else WALKER_EPOCH if epochs is None else int(epochs.max())
         check_step(step, length)

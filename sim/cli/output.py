@@ -12,7 +12,9 @@ from meshd.adapters.terminal import print_status
 from protocols.errors import MeshError
 from sim.sweep.signals import Terminated
 
-EXIT_UNMET, EXIT_USAGE, EXIT_INTERRUPTED = 1, 2, 130
+EXIT_UNMET = 1
+EXIT_USAGE = 2
+EXIT_INTERRUPTED = 130
 
 _UNBOUNDED_COLUMNS = 100_000
 

@@ -76,7 +76,8 @@ def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
     from sim.research.rain import ITU, parse_rain
     from sim.research.study import parse_step
 
-    rain, switch_ns = parse_rain(options["rain"]), parse_duration(options["switch"])
+    rain = parse_rain(options["rain"])
+    switch_ns = parse_duration(options["switch"])
     model = PathModel(parse_rate(options["rate"]), options["loss"], switch_ns, rain)
     study = command.open((options["source"], options["target"]), options["duration"])
     with working("following the path") as advance:
@@ -138,12 +139,14 @@ def _read_back(folder: Path, pings: Path | None) -> Findings:
     record = read_study(folder)
     if record.study != "path":
         raise InputError("no-run", f"{folder} holds no trace; `meshsim path` makes one")
-    options, trace = record.options, read_trace(folder / TRACE_FILE)
+    options = record.options
+    trace = read_trace(folder / TRACE_FILE)
     if pings is not None:
         measured = read_measurements(pings)
         print_status(*(f"meshsim: warning: {pings}: {note}" for note in measured.notes))
         return against_pings(trace, measured)
-    ends, duration = (options["source"], options["target"]), f"{trace.length_ns // MILLISECOND}ms"
+    ends = (options["source"], options["target"])
+    duration = f"{trace.length_ns // MILLISECOND}ms"
     with working("pinging") as advance:
         return read_back(open_options(options, ends, duration), trace, advance)
 

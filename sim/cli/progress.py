@@ -44,7 +44,8 @@ COSTS = {
 }
 
 NEWS_OF_A_FAULT = 6
-START_NS, NEWS_NS = SECOND // 5, 4 * SECOND
+START_NS = SECOND // 5
+NEWS_NS = 4 * SECOND
 """How long links take to come up, and news to spread."""
 
 TRUSTED_SHARE = 0.1
@@ -55,11 +56,14 @@ class WorkModel:
     """Guesses the seconds of processor time that a run under the heap driver takes."""
 
     def __init__(self, scenario: Scenario, topology: Topology, mode: Mode) -> None:
-        nodes, self._start, self._end = len(topology.names), scenario.start, scenario.end
+        nodes = len(topology.names)
+        self._start = scenario.start
+        self._end = scenario.end
         has_roster = roster_of(scenario, nodes) == "all"
         is_planned = mode == "paths" and has_roster and not can_fail(scenario)
         costs = COSTS["planned" if is_planned else mode]
-        start, hops = self._start, 1 + sqrt(nodes) / 4
+        start = self._start
+        hops = 1 + sqrt(nodes) / 4
         self._tasks = [
             (start, START_NS, nodes * costs.start),
             (start, scenario.duration_ns, nodes * costs.idle * scenario.duration_ns / SECOND),
@@ -85,7 +89,8 @@ class WorkModel:
 
     def seconds_left(self, at: Instant, spent_s: float) -> float:
         """By the guess at first, and more and more by the time that was spent."""
-        done, total = self.until(at), self.until(self._end)
+        done = self.until(at)
+        total = self.until(self._end)
         prior = TRUSTED_SHARE * total + self.until(self._start + START_NS)
         return (total - done) * (spent_s + prior) / max(done + prior, 1e-9)
 
@@ -93,8 +98,11 @@ class WorkModel:
 @contextmanager
 def run_progress(scenario: Scenario, topology: Topology, mode: Mode) -> Iterator[TimeCallback]:
     """Shows, from a thread, how far a run is. Yields the function that takes simulated time."""
-    model, start = WorkModel(scenario, topology, mode), scenario.start
-    began, ended, now = time.monotonic(), threading.Event(), start
+    model = WorkModel(scenario, topology, mode)
+    start = scenario.start
+    began = time.monotonic()
+    ended = threading.Event()
+    now = start
 
     def advance(at: Instant) -> None:
         nonlocal now

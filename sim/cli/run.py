@@ -129,7 +129,8 @@ def run(
 
 def _open(name: str, texts: list[str]) -> tuple[ScenarioFile, tuple[Override, ...]]:
     """The scenario with its changes, and these. Raises ScenarioError."""
-    document, changes = open_scenario(name), []
+    document = open_scenario(name)
+    changes = []
     for path, values in map(parse_override, texts):
         if len(values) > 1:
             raise ScenarioError(f"one run has one {path}; `meshsim sweep` takes several")
@@ -180,19 +181,23 @@ def _run_driver(
     folder: Path | None,
 ) -> tuple[RunResult, Outcome]:
     """Run the scenario, and write its folder if there is to be one."""
-    scenario, files, topology = document.scenario, files_of(document), prepare_aloud(document)
+    scenario = document.scenario
+    files = files_of(document)
+    topology = prepare_aloud(document)
     try:
         mode = mode_of(scenario, document.folder, driver)
     except ScenarioError as error:
         raise document.with_location(error) from None
     trace = TraceFile(folder.parent) if folder and driver != "real" and mode == "full" else None
-    began, failure = time.perf_counter(), None
+    began = time.perf_counter()
+    failure = None
     try:
         with progress_of(scenario, topology, driver, mode) as report:
             keep = None if trace is None else trace.add
             outcome = run_experiment(document, driver, seed, report, topology, options, keep)
     except ScriptFailed as error:
-        outcome, failure = error.outcome, error
+        outcome = error.outcome
+        failure = error
     summarize = summarize_failed_run if failure else summarize_run
     result = summarize(scenario, outcome, time.perf_counter() - began)
     if folder is not None:
@@ -236,7 +241,8 @@ def progress_of(
         with run_progress(scenario, topology, mode) as advance_to:
             yield advance_to
         return
-    start, length = scenario.start, max(1, scenario.duration_ns)
+    start = scenario.start
+    length = max(1, scenario.duration_ns)
     with working(f"simulating {length / SECOND:.0f} s") as advance:
         yield lambda now: advance((now - start) / length)
 

@@ -79,7 +79,8 @@ class StudyCommand:
             print_json({**findings.summary, "folder": self._folder and str(self._folder)})
 
     def _record(self, findings: Findings) -> StudyRecord:
-        name, words = str(self._context.info_name), list(self._words())
+        name = str(self._context.info_name)
+        words = list(self._words())
         options = {k: str(v) if isinstance(v, Path) else v for k, v in self._options.items()}
         command = shlex.join(["meshsim", name, *words])
         inputs = dict(_digests(words))
@@ -99,7 +100,8 @@ class StudyCommand:
 @contextmanager
 def studying(context: typer.Context) -> Iterator[StudyCommand]:
     """Ends the command with one line for an error. A folder in use is refused before the work."""
-    out, no_out = context.params["out"], context.params.get("no_out")
+    out = context.params["out"]
+    no_out = context.params.get("no_out")
     try:
         if out and no_out:
             raise InputError("bad-options", "give --out or --no-out, not both")

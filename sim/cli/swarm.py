@@ -69,10 +69,12 @@ def shrink(
     """
     try:
         if scenario is None:
-            original, folder = generate_scenario(seed).scenario, Path()
+            original = generate_scenario(seed).scenario
+            folder = Path()
         else:
             document = read_scenario(scenario)
-            original, folder = document.scenario, document.folder
+            original = document.scenario
+            folder = document.folder
         result = run_scenario(original, seed, folder)
     except MeshError as error:
         refuse(error)

@@ -96,7 +96,8 @@ def sweep(
             raise InputError("bad-options", "give --jobs or --dask: a cluster has its own workers")
         with interruptible():
             prepared = prepare_sweep(scenario, driver, seeds, changes or [], out)
-            folder, plan = prepared.folder, prepared.plan
+            folder = prepared.folder
+            plan = prepared.plan
             workers = DaskWorkers(dask) if dask else LocalWorkers(jobs or default_jobs())
             with _progress() as report:
                 failed = run_sweep(prepared, workers, report)
@@ -116,7 +117,8 @@ def prepare_sweep(
 ) -> Sweep:
     """The runs to do. Raises InputError for those that cannot run."""
     document = open_scenario(name)
-    axes, numbers = parse_axes(texts), parse_seeds(seeds)
+    axes = parse_axes(texts)
+    numbers = parse_seeds(seeds)
     trials = trials_of(document, axes, driver, numbers)
     prepare_aloud(trials[0].document)
     arguments = ["meshsim", "sweep", name, "--driver", driver, "--seeds", seeds]
@@ -157,7 +159,8 @@ def _progress() -> Iterator[ProgressCallback]:
     """Progress on stderr: a bar on a terminal, else a line for each run."""
     console = TextConsole(stderr=True)
     columns = (TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn())
-    began, before = time.perf_counter(), 0
+    began = time.perf_counter()
+    before = 0
     with Bar(
         *columns,
         TimeRemainingColumn(),

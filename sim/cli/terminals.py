@@ -61,7 +61,8 @@ Follow = Annotated[
 ]
 Seed = Annotated[int, typer.Option(min=0, help="Of the places, and of random choices.")]
 
-DEFAULT_TERMINALS, DEFAULT_GATEWAYS = 10_000, 100
+DEFAULT_TERMINALS = 10_000
+DEFAULT_GATEWAYS = 100
 
 
 def terminals(
@@ -113,10 +114,8 @@ def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
     from sim.research.tracks import read_track
 
     times = parse_step(options["slot"]), parse_duration(options["switch"])
-    rain, usage = (
-        parse_rain(options["rain"]),
-        Usage(*map(parse_rate, (options["rate"], options["beam_rate"]))),
-    )
+    rain = parse_rain(options["rain"])
+    usage = Usage(*map(parse_rate, (options["rate"], options["beam_rate"])))
     model = AccessModel(policy_named(options["policy"]), *times, rain, options["seed"])
     recorded = [read_track(Path(file)) for file in options["track"] or ()]
     start = min((int(track.instants[0]) for track in recorded), default=None)
@@ -148,7 +147,8 @@ def _fleet(study: Study, recorded: list[Track], options: dict[str, Any]) -> Flee
         for places in options[name] or ()
     ]
     resting = map(resting_at, load_stations(split_places(options["terminal"])))
-    tracks, fixed = [*recorded, *journeys, *resting], options["fixed"]
+    tracks = [*recorded, *journeys, *resting]
+    fixed = options["fixed"]
     if fixed is None:
         fixed = 0 if tracks or options["flying"] else DEFAULT_TERMINALS
     return fleet_of(tracks, fixed, options["flying"], study.start, options["seed"])
@@ -211,7 +211,8 @@ def _fades(place: str, rules: list[str]) -> list[dict[str, float]]:
     from meshd.sky.places import point_of
     from sim.research.rain import SlantPath, parse_rain
 
-    station, given = point_of(place), parse_rain(rules)
+    station = point_of(place)
+    given = parse_rain(rules)
     if given is None:
         raise InputError("bad-rain", "give the rain rate, in mm/h or as a zone: --rain 42")
     rows = []

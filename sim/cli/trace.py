@@ -68,7 +68,8 @@ def _record_trace(folder: Path, run_code: bool) -> None:
     script = Path(run.record.asked.script).name
     scenario = msgspec.structs.replace(run.record.asked, script=script, mode="full")
     document = ScenarioFile(folder / RESULT_FILE, "\n", scenario)
-    topology, file = topology_of(run, run_code), TraceFile(folder)
+    topology = topology_of(run, run_code)
+    file = TraceFile(folder)
     with run_progress(scenario, topology, "full") as report:
         run_experiment(document, "heap", run.record.seed, report, topology, keep=file.add)
     with undisturbed():

@@ -94,7 +94,8 @@ def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
     from sim.research.study import parse_step
     from sim.research.traffic import INSTANTS_MAX, TrafficModel, study_traffic
 
-    rain, step = parse_rain(options["rain"]), parse_step(options["step"])
+    rain = parse_rain(options["rain"])
+    step = parse_step(options["step"])
     if options["packets"] and (rain or options["paths"] > 1):
         message = (
             "nodes send along one path under a clear sky: --packets takes no --paths or --rain"
@@ -118,7 +119,8 @@ def _demand(
     from sim.research.inputs import load_function, parse_rate
     from sim.research.population import largest_cities
 
-    word, study = options["demand"], command.open((), options["duration"] or "1ms")
+    word = options["demand"]
+    study = command.open((), options["duration"] or "1ms")
     if word != "gravity" and not is_function_name(word):
         table = read_demand(Path(word))
         if study.has_orbits:

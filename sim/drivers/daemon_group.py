@@ -73,8 +73,11 @@ class LocalDaemonGroup:
         fleet: DaemonFleet,
         hear: NotificationCallback,
     ) -> None:
-        self._scenario, self._setting, self._environment = scenario, setting, environment
-        self.fleet, self._hear = fleet, hear
+        self._scenario = scenario
+        self._setting = setting
+        self._environment = environment
+        self.fleet = fleet
+        self._hear = hear
         self._ids = {name: environment.node_id_of(name) for name in setting.names}
         self._watching = ExitStack()
         self._handled = 0
@@ -115,7 +118,8 @@ class LocalDaemonGroup:
 
     async def _begin(self, name: str) -> str:
         """Start a daemon; returns its address. A killed one releases its home within 0.2 s."""
-        setting, node = self._setting, self._scenario.node
+        setting = self._setting
+        node = self._scenario.node
         satellite = setting.kinds[setting.names.index(name)] == "satellite"
         site = name if setting.is_site(name) else ""
         config = Config(
@@ -194,7 +198,8 @@ class LocalDaemonGroup:
         daemon = self._daemon(command.source)
         if daemon is None:
             return None
-        now, here = self.now, daemon.identity.node_id
+        now = self.now
+        here = daemon.identity.node_id
         expected = predicted_arrival(
             daemon.node.router, here, command.destination, command.port, now
         )
@@ -206,14 +211,16 @@ class LocalDaemonGroup:
         daemon = self._daemon(command.source)
         if daemon is None:
             return False
-        body, stream = bytes(command.size_bytes), command.stream
+        body = bytes(command.size_bytes)
+        stream = command.stream
         lifetime = command.lifetime_ns
         posted = LetterPosted(command.letter, command.destination, INBOX, body, lifetime, stream)
         daemon.driver.post(posted)
         return True
 
     def _take(self, command: SubmitJob) -> Instant | None:
-        action, daemon = command.action, self._daemon(command.action.source)
+        action = command.action
+        daemon = self._daemon(command.action.source)
         if daemon is None:
             return None
         inputs, model = job_files(self._environment.run_seed, action, command.number)

@@ -91,7 +91,9 @@ class DaemonMesh(ABC):
         self.names = setting.names
         self.groups: tuple[DaemonGroup, ...] = ()
         self.recorder = OutcomeRecorder(self._name_of)
-        self._scenario, self._setting, self._nursery = scenario, setting, nursery
+        self._scenario = scenario
+        self._setting = setting
+        self._nursery = nursery
         self._id = {name: node_id(seed, name) for name in self.names}
         self._by_id = {node: name for name, node in self._id.items()}
         self._ids = {name: PacketIds(node, "a") for name, node in self._id.items()}
@@ -260,7 +262,8 @@ class DaemonMesh(ABC):
 
     async def _send(self, action: Send | Ping) -> str:
         port = "ping" if isinstance(action, Ping) else "app"
-        source, there = action.source, self._id[action.destination]
+        source = action.source
+        there = self._id[action.destination]
         packet = self._ids[source].next(self.now)
         sent = PacketOutcome(packet, source, action.destination, port, action.size_bytes, self.now)
         self.recorder.sent[packet] = sent
@@ -271,12 +274,14 @@ class DaemonMesh(ABC):
         if offered is None:
             sent.lost = "source-down"
         else:
-            sent.sent_at, sent.predicted_at = offered.at, offered.predicted
+            sent.sent_at = offered.at
+            sent.predicted_at = offered.predicted
             sent.predicted_path = tuple(map(self._name_of, offered.predicted_path))
         return packet
 
     async def _post(self, action: Post) -> str:
-        source, there = action.source, self._id[action.destination]
+        source = action.source
+        there = self._id[action.destination]
         letter = self._ids[source].next(self.now)
         posted = LetterOutcome(letter, source, action.destination, action.stream, self.now)
         self.recorder.letters[letter] = posted

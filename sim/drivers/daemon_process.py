@@ -139,7 +139,8 @@ async def _main(inbound: int, outbound: int) -> None:
 
 def main() -> None:
     """Exit 0 when the input has ended, 1 with a line on stderr when something failed."""
-    inbound, outbound = os.dup(0), os.dup(1)
+    inbound = os.dup(0)
+    outbound = os.dup(1)
     os.dup2(2, 1)  # prints go to stderr, not into the protocol
     try:
         trio.run(_main, inbound, outbound)

@@ -120,7 +120,8 @@ class NodeMesh:
         return busiest_holder((view for view in views if view is not None), self.world.name_of)
 
     async def outcome(self) -> Outcome:
-        world, tally = self.world, self.world.recorder
+        world = self.world
+        tally = self.world.recorder
         world.settle()
         counts = world.count_packets()
         packets = tuple(map(copy, tally.sent.values()))
@@ -156,7 +157,8 @@ class NodeMesh:
         return self.world.send(*ends, payload, port, lifetime_ns, durable)
 
     def _post(self, action: Post) -> str:
-        body, lifetime = bytes(action.size_bytes), parse_duration(action.lifetime)
+        body = bytes(action.size_bytes)
+        lifetime = parse_duration(action.lifetime)
         return post_letter(
             self.world, action.source, action.destination, body, action.stream, lifetime
         )
@@ -270,7 +272,8 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
 def _world_type(scenario: Scenario, setting: Topology, mode: Mode) -> type[World]:
     if mode != "paths":
         return World if mode == "full" else PacketWorld
-    plan, has_roster = setting.plan, roster_of(scenario, len(setting.names)) == "all"
+    plan = setting.plan
+    has_roster = roster_of(scenario, len(setting.names)) == "all"
     if plan is None or not has_roster or can_fail(scenario):
         return PathWorld
     sites = {plan.index_of(name) for name in setting.names}

@@ -56,7 +56,8 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
         ways: EnvironmentOptions,
     ) -> None:
         super().__init__(clock, pool, FixedPlan(plan))
-        self.run_seed, self.options = seed, ways
+        self.run_seed = seed
+        self.options = ways
         self.medium = Medium(seed, plan, ways.loss)
         self._plan = plan
         self._ends: dict[str, int] = {}
@@ -101,7 +102,8 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
 
     def set_impairment(self, order: SetImpairment) -> None:
         """Streams are late where the medium loses segments or carries less."""
-        end, bad = self.endpoint_of(order.name), order.disturb
+        end = self.endpoint_of(order.name)
+        bad = order.disturb
         self.medium.impairments.pop(end, None)
         if bad is not None:
             self.medium.impairments[end] = Impairment(loss=bad.loss, burst=bad.burst, rate=bad.rate)
@@ -214,7 +216,8 @@ class RealEnvironment(ExperimentEnvironment):
     ) -> None:
         super().__init__(seed, clock, WorkerPool(), setting.plan, ways)
         self.add_hosts(setting.names, setting.cables)
-        self._held_clock, self._nursery = clock, nursery
+        self._held_clock = clock
+        self._nursery = nursery
         self._names = {self.node_id_of(name): name for name in setting.names}
         self._daemons: dict[str, Daemon] = {}
 
@@ -259,7 +262,8 @@ class RealEnvironment(ExperimentEnvironment):
         return "held"
 
     def light_seconds(self, daemon: Daemon, peer: NodeId) -> float:
-        there, now = self._names.get(peer), self.now()
+        there = self._names.get(peer)
+        now = self.now()
         here = self.endpoint_of(daemon.name)
         path = self.medium.channel_between(here, self.endpoint_of(there), now) if there else None
         return path.light_time(now) / SECOND / self.clock.speed if path else float("inf")
@@ -284,10 +288,12 @@ class DaemonClock:
     """A daemon's own clock: that of the mission, or a skewed one."""
 
     def __init__(self, clock: MissionClock, skewed: Callable[[], SkewedClock | None]) -> None:
-        self._clock, self._skewed = clock, skewed
+        self._clock = clock
+        self._skewed = skewed
 
     def now(self) -> Instant:
-        skewed, now = self._skewed(), self._clock.now()
+        skewed = self._skewed()
+        now = self._clock.now()
         return now if skewed is None else skewed.read(now)
 
     def real_seconds_until(self, instant: Instant) -> float:

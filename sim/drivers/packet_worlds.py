@@ -92,7 +92,8 @@ class PlannedWorld(PathWorld):
 
     def _packet(self, name: PacketId, at: Instant, action: Send | Ping) -> Packet:
         """As it leaves its source, with a stand-in for its code."""
-        source, destination = self.hosts[action.source].id, self.hosts[action.destination].id
+        source = self.hosts[action.source].id
+        destination = self.hosts[action.destination].id
         port, payload, lifetime_ns, durable = packet_of(action)
         return Packet(
             *(name, source, destination, port, payload, at, at + lifetime_ns, HOP_LIMIT_MAX),
@@ -103,14 +104,17 @@ class PlannedWorld(PathWorld):
 
     def _offer(self, host: Host, offer: PayloadOffered, sent: PacketOutcome) -> None:
         """What becomes of a computed packet is noted as it leaves: it ends before the run does."""
-        computed, names = self._computed.get(offer.packet), self.plan.names
+        computed = self._computed.get(offer.packet)
+        names = self.plan.names
         if computed is None:
             super()._offer(host, offer, sent)
             return
-        sent.predicted_at, sent.arrived_at = computed.predicted_at, computed.arrived_at
+        sent.predicted_at = computed.predicted_at
+        sent.arrived_at = computed.arrived_at
         sent.predicted_path = tuple(names[site] for site in computed.predicted_path)
         sent.path = tuple(names[site] for site in computed.path)
-        sent.sending_ns, sent.queued_ns = computed.sending_ns, computed.queued_ns
+        sent.sending_ns = computed.sending_ns
+        sent.queued_ns = computed.queued_ns
 
     def handle_event(self, host: Host, event: Event) -> None:
         self.links.catch_up(host)
@@ -126,7 +130,8 @@ class PlannedCensus:
         self._stores: dict[str, Sized] = {}
 
     def take(self, now: Instant) -> Census:
-        world, plan = self._world, self._world.plan
+        world = self._world
+        plan = self._world.plan
         self._stores = self._stores or {
             name: world.node(name).forwarder.tables().custody.packets for name in world.hosts
         }

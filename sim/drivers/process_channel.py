@@ -78,7 +78,8 @@ class ProcessChannel(Generic[M]):
     def __init__(
         self, inbound: trio.abc.ReceiveStream, outbound: trio.abc.SendStream, kind: Any
     ) -> None:
-        self._inbound, self._outbound = inbound, outbound
+        self._inbound = inbound
+        self._outbound = outbound
         self._decoder: msgspec.msgpack.Decoder[M] = msgspec.msgpack.Decoder(kind)
         self._unread = bytearray()
         self._sending = trio.Lock()

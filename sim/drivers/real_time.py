@@ -68,13 +68,15 @@ class RemoteDaemonGroup:
     def __init__(
         self, name: str, process: trio.Process, log: IO[bytes], hear: NotificationCallback
     ) -> None:
-        self.name, self.process = name, process
+        self.name = name
+        self.process = process
         assert process.stdin is not None and process.stdout is not None
         self.channel: ProcessChannel[FromProcess] = ProcessChannel(
             process.stdout, process.stdin, FromProcess
         )
         self.closing = False
-        self._log, self._hear = log, hear
+        self._log = log
+        self._hear = hear
         self._requests = 0
         self._waiting: dict[int, tuple[trio.Event, list[CommandReply | CommandError]]] = {}
 
@@ -160,7 +162,9 @@ class RealMesh(DaemonMesh):
             raise MeshError("fell-behind", self._behind(at))
 
     def _behind(self, at: Instant) -> str:
-        speed, processes, cores = self.clock.speed, len(self.groups), usable_cores()
+        speed = self.clock.speed
+        processes = len(self.groups)
+        cores = usable_cores()
         more = f" --processes {cores}," if processes < cores else ""
         return (
             f"{(at - self.start) / SECOND:.0f} s after the start this computer was"

@@ -27,7 +27,9 @@ class TimedExecutor:
         speed: float,
     ) -> None:
         self._inner = make(self._finished)
-        self._call_after, self._post, self._speed = call_after, post, speed
+        self._call_after = call_after
+        self._post = post
+        self._speed = speed
         self._runs: dict[str, int] = {}
         """Shards that run, or whose results wait for their time, each under a number of its own."""
         self._results: dict[str, ShardFinished] = {}

@@ -43,7 +43,8 @@ class SimulatedMesh(DaemonMesh):
         fleet: DaemonFleet,
     ) -> None:
         super().__init__(scenario, setting, environment.run_seed, fleet.nursery)
-        self.environment, self.fleet = environment, fleet
+        self.environment = environment
+        self.fleet = fleet
         environment.add_hosts(setting.names, setting.cables)
         group = _TracedDaemonGroup(scenario, setting, environment, fleet, self.recorder.record)
         self.trace = group.trace
@@ -86,7 +87,8 @@ class _TracedDaemonGroup(LocalDaemonGroup):
         hear: NotificationCallback,
     ) -> None:
         super().__init__(scenario, setting, environment, fleet, hear)
-        self.trace, self._names = Trace(), setting.names
+        self.trace = Trace()
+        self._names = setting.names
 
     def _follow(self, daemon: Daemon) -> None:
         super()._follow(daemon)
@@ -97,7 +99,9 @@ class _TraceJournal:
     """Adds the events and effects of one node to a trace."""
 
     def __init__(self, trace: Trace, index: int) -> None:
-        self._trace, self._index, self._now = trace, index, 0
+        self._trace = trace
+        self._index = index
+        self._now = 0
 
     def begin(self, event: Event, now: Instant) -> None:
         self._now = now

@@ -53,7 +53,8 @@ class SimulatedNetwork:
     """All listeners and connections, by ends: indices, as in `Medium`."""
 
     def __init__(self, medium: Medium, mission: SimMissionClock) -> None:
-        self.medium, self.mission = medium, mission
+        self.medium = medium
+        self.mission = mission
         self.listeners: dict[int, SimulatedListener] = {}
         self.connections_made = 0
         self._connections: dict[LinkId, SimulatedConnection] = {}
@@ -114,12 +115,14 @@ class SimulatedTransport(ITransport):
     """The transport of one simulated host."""
 
     def __init__(self, network: SimulatedNetwork, end: int) -> None:
-        self.network, self.end = network, end
+        self.network = network
+        self.end = end
 
     async def dial(self, maddr: Multiaddr) -> IRawConnection:
         """Takes two light times. Without an answer it waits for ever, as for a satellite that is
         not there: the caller has its own time-out."""
-        network, mission = self.network, self.network.mission
+        network = self.network
+        mission = self.network.mission
         other = network.endpoint_of(maddr)
         channel = network.medium.channel_between(self.end, other, mission.now())
         if channel is not None:
@@ -128,10 +131,8 @@ class SimulatedTransport(ITransport):
             if other in network.listeners:
                 answered = arrived + channel.light_time(arrived)
                 await trio.sleep(mission.real_seconds_until(answered))
-                connection, listener = (
-                    network.connect(self.end, other),
-                    network.listeners.get(other),
-                )
+                connection = network.connect(self.end, other)
+                listener = network.listeners.get(other)
                 if connection is not None and listener is not None:
                     mission.call_at(
                         answered + connection.light_ns, listener.accept, connection.sockets[1]
@@ -157,19 +158,22 @@ class SimulatedListener(IListener):
 
     def __init__(self, transport: SimulatedTransport, handler: THandler) -> None:
         self.background_nursery: trio.Nursery | None = None  # set by Swarm before it calls listen
-        self._transport, self._handler = transport, handler
+        self._transport = transport
+        self._handler = handler
         self._addresses: tuple[Multiaddr, ...] = ()
 
     async def listen(self, maddr: Multiaddr) -> None:
         """Listen on this host's one address, whatever was asked for, as on port 0."""
-        network, end = self._transport.network, self._transport.end
+        network = self._transport.network
+        end = self._transport.end
         if end in network.listeners:
             raise OpenConnectionError(f"{network.address_of(end)} is in use")
         network.listeners[end] = self
         self._addresses = (Multiaddr(network.address_of(end)),)
 
     async def close(self) -> None:
-        network, end = self._transport.network, self._transport.end
+        network = self._transport.network
+        end = self._transport.end
         if network.listeners.get(end) is self:
             del network.listeners[end]
 
@@ -178,7 +182,8 @@ class SimulatedListener(IListener):
 
     def accept(self, socket: SimulatedSocket) -> None:
         """The last message of the handshake has arrived."""
-        network, nursery = self._transport.network, self.background_nursery
+        network = self._transport.network
+        nursery = self.background_nursery
         if network.listeners.get(self._transport.end) is not self or nursery is None:
             socket.close_now()
             return
@@ -200,7 +205,9 @@ class SimulatedConnection:
     def __init__(
         self, medium: Medium, mission: SimMissionClock, link: Link, names: AddressPair
     ) -> None:
-        self.medium, self.mission, self.link = medium, mission, link
+        self.medium = medium
+        self.mission = mission
+        self.link = link
         self.sockets = (SimulatedSocket(self, 0, names[1]), SimulatedSocket(self, 1, names[0]))
         if link.channel.finish is not None:
             mission.call_at(link.channel.finish + SILENCE_NS, self.abort)
@@ -242,7 +249,8 @@ class SimulatedSocket(ReadWriteCloser):
     """One end of a connection. `scope` is that of its handler, if it was accepted."""
 
     def __init__(self, connection: SimulatedConnection, side: int, remote: SocketAddress) -> None:
-        self.connection, self.side = connection, side
+        self.connection = connection
+        self.side = side
         self.scope = trio.CancelScope()
         self._remote = remote
         self._unread = bytearray()
@@ -256,7 +264,8 @@ class SimulatedSocket(ReadWriteCloser):
         """Bytes read and not yet acknowledged."""
         self._stalled: deque[bytes] = deque()
         """Segments that the medium has not taken; b"" is the end of the stream."""
-        self._news, self._room = trio.Event(), trio.Event()
+        self._news = trio.Event()
+        self._room = trio.Event()
 
     @property
     def peer(self) -> SimulatedSocket:
@@ -359,7 +368,8 @@ class SimulatedSocket(ReadWriteCloser):
     def _transmit(self, data: bytes) -> bool:
         """Give a segment to the medium. False when it did not take it, or lost it."""
         connection = self.connection
-        now, transmitter = connection.mission.now(), connection.link.transmitters[self.side]
+        now = connection.mission.now()
+        transmitter = connection.link.transmitters[self.side]
         if not data:
             if connection.passes:
                 heard = max(now + connection.light_ns, transmitter.last_arrival)

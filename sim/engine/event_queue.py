@@ -94,7 +94,9 @@ class CalendarQueue:
             heappush(self._days, day)
 
     def pop_until(self, until: Instant) -> Iterator[ScheduledCall]:
-        late, days, buckets = self._late, self._days, self._buckets
+        late = self._late
+        days = self._days
+        buckets = self._buckets
         while True:
             ready = self._ready
             while ready or late:

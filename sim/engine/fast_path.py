@@ -76,7 +76,9 @@ class FastPath(LinkLayer):
 
     def offer(self, host: Host, offer: PayloadOffered) -> bool:
         """Send a payload of a living node. False, with nothing done, unless the hop is plain."""
-        node, now, me = self._plain_node(host), self._simulator.now, host.id
+        node = self._plain_node(host)
+        now = self._simulator.now
+        me = host.id
         if node is None or offer.durable or offer.destination == me:
             return False
         packet = Packet(
@@ -113,7 +115,9 @@ class FastPath(LinkLayer):
 
     def _take(self, host: Host, sender: Host, link: Link, packet: Packet) -> bool:
         """Accept a packet, and deliver it or send it on. False, with nothing done, unless plain."""
-        node, now, me = self._plain_node(host), self._simulator.now, host.config.node
+        node = self._plain_node(host)
+        now = self._simulator.now
+        me = host.config.node
         if node is None or node.neighbours.ready_link(sender.config.node) != link.id:
             return False
         if not node.forwarder.is_news(packet, now):
@@ -143,15 +147,19 @@ class FastPath(LinkLayer):
         link = None if ready is None else host.links.get(ready)
         if hop is None or link is None or self._medium.impairment_on(link, 0) is not None:
             return None
-        sent, size = self._unsettled.get(host.index), len(packet.payload)
+        sent = self._unsettled.get(host.index)
+        size = len(packet.payload)
         if sent and not node.forwarder.has_room(len(sent.by_key) + 1, sent.size_bytes + size):
             self.settle(host)  # most of them are accepted by now
             sent = None
         return (hop, link) if sent or node.forwarder.has_room(1, size) else None
 
     def _send_on(self, host: Host, packet: Packet, hop: NextHop, link: Link) -> None:
-        simulator, side, frame = self._simulator, link.side(host.index), _encode(packet)
-        now, transmitter = simulator.now, link.transmitters[side]
+        simulator = self._simulator
+        side = link.side(host.index)
+        frame = _encode(packet)
+        now = simulator.now
+        transmitter = link.transmitters[side]
         self._hold(host, FastHop(packet, link, now, hop))
         if transmitter.waiting or transmitter.free_at > now:
             self.send(host, SendFrame(link.id, frame, Priority.INTERACTIVE))
@@ -164,7 +172,8 @@ class FastPath(LinkLayer):
 
     def _accept(self, host: Host, sender: Host, link: Link, key: Key) -> None:
         """The answer takes its time on the link. Only a forwarder that waits for it receives it."""
-        frame, sent = _encode(Accepted(*key)), self._unsettled.get(sender.index)
+        frame = _encode(Accepted(*key))
+        sent = self._unsettled.get(sender.index)
         hop = sent.by_key.get(key) if sent else None
         if hop is None:
             self.send(host, SendFrame(link.id, frame))
@@ -189,7 +198,8 @@ class FastPath(LinkLayer):
     # --- custody --------------------------------------------------------------------------------
 
     def _hold(self, host: Host, hop: FastHop) -> None:
-        sent, packet = self._unsettled.get(host.index), hop.packet
+        sent = self._unsettled.get(host.index)
+        packet = hop.packet
         if sent is None:
             sent = self._unsettled[host.index] = FastHops(host, {})
         sent.by_key[packet.id, len(packet.hops)] = hop
@@ -200,7 +210,8 @@ class FastPath(LinkLayer):
 
     def _review(self) -> None:
         """Forget hops that are accepted, and settle hosts that have waited for an answer."""
-        now, unsettled = self._simulator.now, self._unsettled
+        now = self._simulator.now
+        unsettled = self._unsettled
         for index, sent in list(unsettled.items()):
             sent.by_key = {key: hop for key, hop in sent.by_key.items() if _is_open(hop, now)}
             sent.size_bytes = sum(len(hop.packet.payload) for hop in sent.by_key.values())
@@ -214,7 +225,9 @@ class FastPath(LinkLayer):
 
     def settle(self, host: Host) -> None:
         """Give a node's forwarder the packets that it has sent and that are not yet accepted."""
-        sent, simulator, node = self._unsettled.pop(host.index, None), self._simulator, host.node
+        sent = self._unsettled.pop(host.index, None)
+        simulator = self._simulator
+        node = host.node
         if sent is None:
             return
         assert isinstance(node, PacketNode), "a host is settled before its node ends"

@@ -147,7 +147,8 @@ def _is_light(plan: ContactPlan, packets: Sequence[Packet]) -> bool:
 
 def _pong(ping: _Leg, came: ComputedPacket, ways: _Ways) -> _Leg | None:
     """The answer to a ping. On the link by which that came it leaves behind the `Accepted`."""
-    asked, now = ping.packet, came.arrived_at
+    asked = ping.packet
+    now = came.arrived_at
     packet = Packet(
         *(answer_id(asked.id, "~"), asked.destination, asked.source, PONG_PORT, asked.payload),
         *(now, now + PONG_LIFETIME_NS, HOP_LIMIT_MAX, (Hop(asked.destination, now),)),
@@ -172,7 +173,9 @@ class _Ways:
     """Asks a router for paths, once for each pair and tick."""
 
     def __init__(self, router: Router, plan: ContactPlan, span: tuple[Instant, Instant]) -> None:
-        self._router, self._plan, self._span = router, plan, span
+        self._router = router
+        self._plan = plan
+        self._span = span
         self._paths: dict[tuple[_Ends, Instant], tuple[Path, Duration]] = {}
         self._steady: dict[tuple[_Ends, Instant], _Way | None] = {}
         self._ways: dict[Path, _Way] = {}
@@ -183,7 +186,8 @@ class _Ways:
 
     def steady(self, packet: Packet) -> _Way | None:
         """The way of a packet, if every relay will choose it and have its link ready."""
-        ends, now = (packet.source, packet.destination, len(packet.payload)), packet.sent_at
+        ends = (packet.source, packet.destination, len(packet.payload))
+        now = packet.sent_at
         key = ends, now - now % TREE_TICK_NS
         if key not in self._steady:
             self._steady[key] = self._steady_in(*key)
@@ -192,7 +196,8 @@ class _Ways:
 
     def _steady_in(self, ends: _Ends, tick: Instant) -> _Way | None:
         path, flight_ns = self._path(ends, tick)
-        first, last = max(self._span[0], tick - TREE_TICK_NS), tick + TREE_TICK_NS
+        first = max(self._span[0], tick - TREE_TICK_NS)
+        last = tick + TREE_TICK_NS
         if not 1 < len(path) < HOP_LIMIT_MAX - 1 or flight_ns > TREE_TICK_NS:
             return None
         # A better path that comes and goes between two ticks has a contact that begins there.
@@ -211,7 +216,8 @@ class _Ways:
         """The router's path and how long it takes; empty if it waits, or if there is none."""
         if (ends, at) not in self._paths:
             found = self._router.predict(ends[0], ends[1], at, ends[2])
-            hops, vertex = found.hops if found else (), self._router.node_index.vertex
+            hops = found.hops if found else ()
+            vertex = self._router.node_index.vertex
             waits = found is None or found.arrive - at > sum(h.arrive - h.depart for h in hops)
             self.has_seen_waits |= found is None or found.arrive - at >= SECOND
             path = () if found is None or waits else tuple(vertex[node] for node in found.path)
@@ -231,7 +237,8 @@ class _Ways:
 
     def _way(self, path: Path, at: Instant) -> _Way | None:
         """By the contacts of an instant."""
-        plan, links = self._plan, list(pairwise(path))
+        plan = self._plan
+        links = list(pairwise(path))
         contacts = [contact for a, b in links if (contact := plan.open_contact(a, b, at))]
         if len(contacts) < len(links):
             return None
@@ -254,21 +261,24 @@ def _travel(plan: ContactPlan, legs: Sequence[_Leg]) -> tuple[Hops, dict[int, Co
     if not legs:
         return NO_HOPS, {}
     counts = np.array([len(leg.way.rates_bps) for leg in legs])
-    sites, rates = (
-        np.zeros((len(legs), counts.max() + 1), np.int64),
-        np.ones((len(legs), counts.max())),
-    )
+    sites = np.zeros((len(legs), counts.max() + 1), np.int64)
+    rates = np.ones((len(legs), counts.max()))
     for row, leg in enumerate(legs):
-        sites[row, : counts[row] + 1], rates[row, : counts[row]] = leg.way.path, leg.way.rates_bps
+        sites[row, : counts[row] + 1] = leg.way.path
+        rates[row, : counts[row]] = leg.way.rates_bps
     number, now, predicted, wait, size, answer = np.array([_start_of(leg) for leg in legs]).T.copy()
     growth = len(msgspec.msgpack.encode(legs[0].packet.hops[0]))
-    sending, steps = np.zeros(len(legs), np.int64), []
+    sending = np.zeros(len(legs), np.int64)
+    steps = []
     for step in range(counts.max()):
         on = np.flatnonzero(counts > step)
-        a, b, rate = sites[on, step], sites[on, step + 1], rates[on, step]
+        a = sites[on, step]
+        b = sites[on, step + 1]
+        rate = rates[on, step]
         frame = size[on] + step * growth + 2 * (step >= _SHORT_ARRAY_MAX)
         depart = now[on] + wait[on] * (step == 0)
-        sent, light = depart + _sending_ns(frame, rate), _light_ns(plan, a, b, depart)
+        sent = depart + _sending_ns(frame, rate)
+        light = _light_ns(plan, a, b, depart)
         arrive = sent + light
         accepted = arrive + _sending_ns(answer[on], rate) + light
         steps.append(
@@ -311,7 +321,9 @@ def _light_ns(plan: ContactPlan, a: IntArray, b: IntArray, at: IntArray) -> IntA
 def _that_meet(hops: Hops) -> IntArray:
     """The numbers of packets that want a link while another is sent on it."""
     order = np.lexsort((hops.ready, hops.b, hops.a))
-    a, b, number = hops.a[order], hops.b[order], hops.number[order]
+    a = hops.a[order]
+    b = hops.b[order]
+    number = hops.number[order]
     is_early = hops.ready[order][1:] < hops.sent[order][:-1]
     meets = (a[1:] == a[:-1]) & (b[1:] == b[:-1]) & is_early
     numbers: IntArray = np.union1d(number[1:][meets], number[:-1][meets])

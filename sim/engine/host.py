@@ -303,7 +303,8 @@ class Host:
 
     def check_wake_loop(self, now: Instant) -> None:
         if self.woken_at != now:
-            self.woken_at, self.wakes = now, 0
+            self.woken_at = now
+            self.wakes = 0
         self.wakes += 1
         assert self.wakes <= IDLE_WAKES_MAX, f"{self.name} wakes for ever at {now}"
 

@@ -64,7 +64,8 @@ class CertificateAuthorities:
     """
 
     def __init__(self, seed: int, scheme: SignatureScheme, count: int) -> None:
-        self._seed, self._scheme = seed, scheme
+        self._seed = seed
+        self._scheme = scheme
         self.ids = tuple(node_id(seed, f"operator-{number}") for number in range(count))
 
     def trust_policy(self, index: int, node: NodeId, site: str) -> TrustPolicy:

@@ -57,7 +57,8 @@ class LinkLayer:
     def open(self, host: Host, effect: OpenLink) -> None:
         """The dialled end is up after HANDSHAKE_LIGHT_TIMES, the dialler's one light time later."""
         simulator = self._simulator
-        other, now = simulator.host_of(effect.node), simulator.now
+        other = simulator.host_of(effect.node)
+        now = simulator.now
         channel = (
             None if other is None else self._medium.channel_between(host.index, other.index, now)
         )
@@ -72,7 +73,10 @@ class LinkLayer:
 
     def _on_dial_accepted(self, dial: DialAttempt) -> None:
         """The other end takes the link; its last message is under way to the dialler."""
-        simulator, host, other, channel = self._simulator, dial.host, dial.other, dial.channel
+        simulator = self._simulator
+        host = dial.host
+        other = dial.other
+        channel = dial.channel
         if host.incarnation != dial.life:
             return
         if other.node is None or not self._passes(dial):
@@ -91,7 +95,9 @@ class LinkLayer:
         simulator.deliver(other, LinkUp(link.id, host.id, False, host.address))
 
     def _on_dial_answered(self, dial: DialAttempt, link: Link) -> None:
-        simulator, host, other = self._simulator, dial.host, dial.other
+        simulator = self._simulator
+        host = dial.host
+        other = dial.other
         if host.incarnation != dial.life:
             self._down_at(
                 other, link, "peer-closed", simulator.now + link.channel.light_time(simulator.now)
@@ -127,7 +133,8 @@ class LinkLayer:
             )
 
     def _transmit(self, host: Host, link: Link, sent: QueuedFrame) -> None:
-        side, frame = link.side(host.index), sent.frame
+        side = link.side(host.index)
+        frame = sent.frame
         transmission = self._medium.transmit(link, side, len(frame), self._simulator.now)
         if isinstance(transmission, Transmission):
             if sent.priority == Priority.INTERACTIVE:
@@ -178,7 +185,8 @@ class LinkLayer:
     def _schedule_arrival(
         self, link: Link, side: int, frame: bytes, transmission: Transmission
     ) -> None:
-        simulator, other = self._simulator, self._host_at(link, 1 - side)
+        simulator = self._simulator
+        other = self._host_at(link, 1 - side)
         if simulator.checker:
             simulator.checker.on_frame_sent(link, side, len(frame), transmission)
         impairment = self._medium.impairment_on(link, side)
@@ -306,8 +314,10 @@ class LinkLayer:
             self._on_link_down(host, life, link, "silent")
 
     def _close_other_end(self, host: Host, link: Link) -> None:
-        now, side = self._simulator.now, link.side(host.index)
-        other, transmitter = self._host_at(link, 1 - side), link.transmitters[side]
+        now = self._simulator.now
+        side = link.side(host.index)
+        other = self._host_at(link, 1 - side)
+        transmitter = link.transmitters[side]
         if link.channel.open_at(now) and self._medium.is_connected(*link.ends):
             heard = max(now + link.channel.light_time(now), transmitter.last_arrival)
             self._down_at(other, link, "peer-closed", heard)
@@ -343,7 +353,8 @@ def silence_detected_at(link: Link, side: int, now: Instant) -> Instant:
     Where nothing else is sent, it gets one answer in each heartbeat and round trip.
     """
     light = link.channel.light_time(now)
-    last, patience = link.transmitters[1 - side].last_arrival, 2 * (HEARTBEAT_NS + light)
+    last = link.transmitters[1 - side].last_arrival
+    patience = 2 * (HEARTBEAT_NS + light)
     since = max(0, now + light - last)
     return last + since - since % (HEARTBEAT_NS + 2 * light) + patience
 

@@ -79,7 +79,9 @@ class Medium:
         """The channel that a new link between two ends would use at an instant."""
         if not self.is_connected(a, b):
             return None
-        plan, site_a, site_b = self._plan, self._sites.get(a), self._sites.get(b)
+        plan = self._plan
+        site_a = self._sites.get(a)
+        site_b = self._sites.get(b)
         if plan is not None and site_a is not None and site_b is not None:
             contact = plan.open_contact(site_a, site_b, at)
             if contact is not None:
@@ -90,10 +92,12 @@ class Medium:
 
     def transmit(self, link: Link, side: int, size: int, now: Instant) -> Transmission | DropReason:
         """Send a frame from one side of a link, behind those sent before."""
-        transmitter, channel = link.transmitters[side], link.channel
+        transmitter = link.transmitters[side]
+        channel = link.channel
         transmitter.frames += 1
         depart = transmitter.free_at if transmitter.free_at > now else now
-        rate, room = channel.rate_bps, OUTBOX_BYTES_MAX
+        rate = channel.rate_bps
+        room = OUTBOX_BYTES_MAX
         impairment = self.impairment_on(link, side)
         if impairment is not None:
             rate *= max(impairment.rate, RATE_SHARE_MIN)
@@ -132,7 +136,9 @@ class Medium:
 
 
 def _light_time(plan: ContactPlan, a: int, b: int) -> LightTime:
-    low, high, light_time_ns = min(a, b), max(a, b), plan.light_time_ns
+    low = min(a, b)
+    high = max(a, b)
+    light_time_ns = plan.light_time_ns
 
     def light_time(at: Instant) -> Duration:
         return light_time_ns(low, high, at)
@@ -226,7 +232,8 @@ class Partitions:
 
     def isolate_group(self, ends: frozenset[int], *, one_way: bool = False) -> None:
         """Between these ends and the others nothing passes; `one_way`: nothing from these."""
-        self._apart, self._one_way = ends, one_way
+        self._apart = ends
+        self._one_way = one_way
         self._update()
 
     def isolate_each(self, ends: frozenset[int]) -> None:
@@ -253,7 +260,8 @@ class Partitions:
 
     def is_open(self, source: int, to: int) -> bool:
         """Whether frames pass from one end to the other."""
-        inside, outside = source in self._apart, to in self._apart
+        inside = source in self._apart
+        outside = to in self._apart
         parted = inside != outside and (inside or not self._one_way)
         out = source in self._out or to in self._out
         return not parted and not out and (source, to) not in self._cuts

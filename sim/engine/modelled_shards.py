@@ -185,7 +185,8 @@ class HostExecutor(ModelledExecutor):
 
     def _radiation_upset(self, shard: RunShard, took_ns: Duration) -> str:
         """What radiation has made of a run, each time something else; "" if it was spared."""
-        simulator, site = self._simulator, self.host.config.site
+        simulator = self._simulator
+        site = self.host.config.site
         if not self._upsets_per_h or simulator.plan is None or not site:
             return ""
         factor = upset_rate_factor(simulator.plan, simulator.plan.index_of(site), simulator.now)

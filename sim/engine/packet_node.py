@@ -50,7 +50,8 @@ class PlainForwarder(Forwarder):
 
     def is_news(self, packet: Packet, now: Instant) -> bool:
         """Whether a packet that comes is alive, may go on, and has never been here."""
-        hops, me = packet.hops, self._me
+        hops = packet.hops
+        me = self._me
         if packet.expires_at <= now or len(hops) >= min(packet.hop_limit, HOP_LIMIT_MAX - 1):
             return False
         if (packet.id, len(hops)) in self._seen or packet.id in self._delivered:

@@ -48,7 +48,8 @@ class PlannedLinks(FastPath):
         """Links that are ready at both ends."""
         self._latest: dict[tuple[int, int], tuple[Link, int]] = {}
         """By the sites of a direction: the link of its last contact, and the sender's side."""
-        self._computed, self._counted = NO_HOPS, 0
+        self._computed = NO_HOPS
+        self._counted = 0
         self._first_departures: dict[tuple[int, int], Instant] = {}
         """Of computed packets, by host and tick."""
 
@@ -56,7 +57,8 @@ class PlannedLinks(FastPath):
 
     def add_computed(self, hops: Hops, host_at: IntArray) -> None:
         """Take the hops of packets that are no events. `host_at` has the host of each site."""
-        self._computed, last_first = hops, slice(None, None, -1)
+        self._computed = hops
+        last_first = slice(None, None, -1)
         instants = hops.ready[last_first]
         keys = zip(
             host_at[hops.a[last_first]].tolist(), (instants // TREE_TICK_NS).tolist(), strict=True
@@ -77,10 +79,12 @@ class PlannedLinks(FastPath):
     def settle_all(self) -> None:
         """Also count the bytes of computed packets, and of their answers, on their links."""
         super().settle_all()
-        now, begin = self._simulator.now, self._counted
+        now = self._simulator.now
+        begin = self._counted
         self._counted = int(np.searchsorted(self._computed.ready, now, "right"))
         hops = Hops(*(column[begin : self._counted] for column in self._computed))
-        senders, receivers = np.concatenate([hops.a, hops.b]), np.concatenate([hops.b, hops.a])
+        senders = np.concatenate([hops.a, hops.b])
+        receivers = np.concatenate([hops.b, hops.a])
         ways, rows = np.unique(senders << 32 | receivers, return_inverse=True)
         sizes = np.bincount(rows, np.concatenate([hops.frame_bytes, hops.answer_bytes]))
         for way, size in zip(ways.tolist(), sizes.tolist(), strict=True):
@@ -91,7 +95,8 @@ class PlannedLinks(FastPath):
 
     def computed_in_custody(self) -> list[int]:
         """The site of each computed packet that has been sent and is not yet accepted."""
-        now, hops = self._simulator.now, self._computed
+        now = self._simulator.now
+        hops = self._computed
         rows = slice(*np.searchsorted(hops.ready, (now - 2 * TREE_TICK_NS, now), "right"))
         sites: list[int] = hops.a[rows][hops.accepted[rows] > now].tolist()
         return sites
@@ -116,9 +121,11 @@ class PlannedLinks(FastPath):
         assert channel is not None and channel.finish is not None
         link = Link(LinkId(len(self.all_links) + 1), (dialler.index, listener.index), channel)
         self.all_links.append(link)
-        self._latest[sites], self._latest[sites[1], sites[0]] = (link, 0), (link, 1)
+        self._latest[sites] = (link, 0)
+        self._latest[sites[1], sites[0]] = (link, 1)
         accepted = now + HANDSHAKE_LIGHT_TIMES * channel.light_time(now)
-        hosts, up = (dialler, listener), (accepted + channel.light_time(accepted), accepted)
+        hosts = (dialler, listener)
+        up = (accepted + channel.light_time(accepted), accepted)
         heard = [self._greet(plan, hosts[side], link, up[side], 0) for side in (0, 1)]
         for side, host in enumerate(hosts):
             other = hosts[1 - side]

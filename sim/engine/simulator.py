@@ -201,7 +201,9 @@ class Simulator(ABC):
 
     def handle_event(self, host: Host, event: Event) -> None:
         """Have a node handle an event, execute its effects, and see when it wants to wake."""
-        node, now, checker = host.node, self.now, self.checker
+        node = host.node
+        now = self.now
+        checker = self.checker
         assert node is not None
         if checker:
             checker.before_event(host, event, now)
@@ -272,7 +274,8 @@ class Simulator(ABC):
 
     def execute(self, host: Host, effects: list[Effect]) -> None:
         """In order. What follows a Persist waits for its commit, while other events go on."""
-        handlers, checker = self.handlers, self.checker
+        handlers = self.handlers
+        checker = self.checker
         for index, effect in enumerate(effects):
             if isinstance(effect, Persist):
                 self._persist(host, effects[index:])

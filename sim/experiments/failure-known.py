@@ -79,7 +79,8 @@ def experiment(world: World) -> dict[str, float]:
 
 def _known_after(world: World, name: str) -> list[Duration]:
     """Within 5 s of a stop: when each other node knew, less the light time from there."""
-    node, began = world.host(name).id, world.now
+    node = world.host(name).id
+    began = world.now
     light = world.node(name).router.peek_delays_from(node, began)
     world.injector.table[Pause](Pause(nodes=name))
     waiting: dict[str, NodeId] = {other: h.id for other, h in world.hosts.items() if other != name}

@@ -24,7 +24,8 @@ from sim.scenario.workload import job_files, modelled_job
 from sim.world import World
 
 CITIES = ["London", "Tokyo", "New York"]
-JOBS, EVERY_S = 6, 30
+JOBS = 6
+EVERY_S = 30
 
 SCENARIO = {
     "constellation": "D:1400:53:40/5/1",
@@ -63,7 +64,8 @@ def experiment(world: World) -> dict[str, float]:
 
 def _work(world: World) -> dict[str, float]:
     """Submit the jobs, wait for them, and count what they took."""
-    names, least = [], 1.0
+    names = []
+    least = 1.0
     for number in range(JOBS + 3):
         if number < JOBS:
             submit = Submit(source=CITIES[number % 3], sink="London", shards=12, estimate_s=20.0)

@@ -18,7 +18,8 @@ from typing import Any
 from protocols.types import MILLISECOND, SECOND, NodeId
 from sim.world import World
 
-COLUMNS, ROWS = 40, 25
+COLUMNS = 40
+ROWS = 25
 NAMES = [f"n{row}-{column}" for row in range(ROWS) for column in range(COLUMNS)]
 SILENT = "n12-20"
 NEIGHBOURS = ("n11-20", "n13-20", "n12-19", "n12-21")
@@ -29,7 +30,8 @@ def _torus() -> list[dict[str, Any]]:
     cables = []
     for row in range(ROWS):
         for column in range(COLUMNS):
-            right, below = f"n{row}-{(column + 1) % COLUMNS}", f"n{(row + 1) % ROWS}-{column}"
+            right = f"n{row}-{(column + 1) % COLUMNS}"
+            below = f"n{(row + 1) % ROWS}-{column}"
             here = f"n{row}-{column}"
             cables += [{"between": [here, other], "light": "1ms"} for other in (right, below)]
     return cables
@@ -46,7 +48,8 @@ SCENARIO = {
 
 def experiment(world: World) -> dict[str, float]:
     world.run_for(40 * SECOND)
-    began, silent = world.now, world.host(SILENT).id
+    began = world.now
+    silent = world.host(SILENT).id
     world.cut_off([SILENT])
     _run_while(world, lambda: any(_linked(world, name, silent) for name in NEIGHBOURS))
     noticed = world.now

@@ -23,7 +23,8 @@ from sim.world import World
 THEIRS_NS = 3_617 * MILLISECOND
 """What ScaleCube's gossip takes to reach all 200."""
 
-COLUMNS, ROWS = 20, 10
+COLUMNS = 20
+ROWS = 10
 NAMES = [f"n{row}-{column}" for row in range(ROWS) for column in range(COLUMNS)]
 
 
@@ -54,7 +55,8 @@ def experiment(world: World) -> dict[str, float]:
     name = NAMES[0]
     world.kill(name)
     world.run_for(5 * SECOND)
-    carried, began = world.medium.bytes_carried, world.now
+    carried = world.medium.bytes_carried
+    began = world.now
     world.restart(name)
     node = world.host(name).id
     others = [other for other in NAMES if other != name]

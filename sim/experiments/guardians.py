@@ -32,11 +32,14 @@ from sim.world import World, submit_job
 CITIES = ("London", "Tokyo", "Nairobi")
 COUNTS = (3, 5, 7)
 COLUMNS = (*(f"unknown_{count}" for count in COUNTS), "lost", "anew", "after_s")
-HARM_S, DOWN_S, LOSS_EVERY_S = 3, 30, 8
+HARM_S = 3
+DOWN_S = 30
+LOSS_EVERY_S = 8
 SETTLED_S = 60
 """After the harm; all have heard by then who is gone."""
 
-DEADLINE_S, ROUND_S = 90, 215
+DEADLINE_S = 90
+ROUND_S = 215
 """A round lasts until the last job must be known to be unknown."""
 
 SCENARIO = {

@@ -19,8 +19,11 @@ from protocols.types import SECOND
 from sim.scenario.actions import Submit
 from sim.world import World, submit_job
 
-JOBS, SHARDS, SHARD_S = 5, 4, 60
-LOST_S, LOSS_EVERY_S = 30, 4
+JOBS = 5
+SHARDS = 4
+SHARD_S = 60
+LOST_S = 30
+LOSS_EVERY_S = 4
 DEADLINE_S = 150
 
 SCENARIO = {
@@ -36,7 +39,8 @@ def experiment(world: World) -> dict[str, float]:
     world.checker = None  # the swarm tries the laws
     world.run_for(10 * SECOND)
     satellites = list(world.hosts)
-    leaders, sinks = satellites[::13][:JOBS], satellites[6::13]
+    leaders = satellites[::13][:JOBS]
+    sinks = satellites[6::13]
     began = world.now
     jobs = [
         submit_job(world, _long(leader, sink), guardians=3)

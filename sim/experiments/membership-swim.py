@@ -25,7 +25,10 @@ from sim.engine.random_streams import random_stream
 from sim.scenario.actions import Pause, Resume
 from sim.world import World
 
-SETTLE_S, PAUSES, PERIOD_S, PAUSED_S = 20, 16, 15, 6
+SETTLE_S = 20
+PAUSES = 16
+PERIOD_S = 15
+PAUSED_S = 6
 LAST_S = 30
 STEP_NS = 100 * MILLISECOND
 
@@ -54,7 +57,9 @@ def experiment(world: World) -> dict[str, float]:
 def _ours(world: World, sites: list[int]) -> dict[str, float]:
     names = list(world.hosts)
     world.run_for(SETTLE_S * SECOND)
-    began, carried, false = world.now, world.medium.bytes_carried, 0
+    began = world.now
+    carried = world.medium.bytes_carried
+    false = 0
     for site in sites[:-1]:
         world.injector.table[Pause](Pause(nodes=names[site]))
         false += _watch(world, PAUSED_S, {site})
@@ -63,9 +68,11 @@ def _ours(world: World, sites: list[int]) -> dict[str, float]:
         false += _watch(world, PERIOD_S - PAUSED_S - 1, set())
     spent = (world.now - began) / SECOND
     rate = (world.medium.bytes_carried - carried) / spent / len(names)
-    last, at = sites[-1], world.now
+    last = sites[-1]
+    at = world.now
     world.injector.table[Pause](Pause(nodes=names[last]))
-    node, others = world.host(names[last]).id, [name for name in names if name != names[last]]
+    node = world.host(names[last]).id
+    others = [name for name in names if name != names[last]]
     knew: dict[str, Instant] = {}
     while len(knew) < len(others) and world.now < at + LAST_S * SECOND:
         world.run_for(STEP_NS // 10)
@@ -96,13 +103,16 @@ def _watch(world: World, seconds: int, still: set[int]) -> int:
 def _swim(seed: int, plan: ContactPlan, sites: list[int]) -> dict[str, float]:
     group = SwimGroup(plan.n_sites, _delays(plan), 0.01, random_stream(seed, "swim"))
     group.run_until(SETTLE_S * SECOND)
-    began, sent, still = group.now, group.sent_bytes, dict[int, tuple[Instant, Instant]]()
+    began = group.now
+    sent = group.sent_bytes
+    still = dict[int, tuple[Instant, Instant]]()
     for site in sites[:-1]:
         group.pause(site, group.now + PAUSED_S * SECOND)
         still[site] = (group.now, group.now + (PAUSED_S + 1) * SECOND)
         group.run_until(group.now + PERIOD_S * SECOND)
     rate = (group.sent_bytes - sent) / ((group.now - began) / SECOND) / plan.n_sites
-    last, at = sites[-1], group.now
+    last = sites[-1]
+    at = group.now
     group.pause(last, at + 3_600 * SECOND)
     still[last] = (at, at + 3_600 * SECOND)
     group.run_until(at + LAST_S * SECOND)

@@ -20,9 +20,14 @@ from sim.scenario.actions import Submit
 from sim.world import World, submit_job
 
 CITIES = ["London", "Tokyo", "New York"]
-PARTS, PART_S, PART_BYTES = 4, 5.0, 2_000_000
-PIPELINES, EVERY_S = 10, 12
-SHARDS, SHARD_S, OTHERS_EVERY_S = 18, 10.0, 10
+PARTS = 4
+PART_S = 5.0
+PART_BYTES = 2_000_000
+PIPELINES = 10
+EVERY_S = 12
+SHARDS = 18
+SHARD_S = 10.0
+OTHERS_EVERY_S = 10
 """Of other work."""
 STEP_NS = 200 * MILLISECOND
 WAITS = (Phase.WAITING, Phase.OFFERED, Phase.HELD)
@@ -44,11 +49,13 @@ SCENARIO = {
 
 def experiment(world: World) -> dict[str, float]:
     rng = random_stream(world.seed, "pipelines")
-    pipelines, others = list[JobId](), list[JobId]()
+    pipelines = list[JobId]()
+    others = list[JobId]()
     still: dict[str, Duration] = {}
     for second in range(30 + PIPELINES * EVERY_S + 40):
         if second < 20 + PIPELINES * EVERY_S and second % OTHERS_EVERY_S == 0:
-            a, b = rng.choice(CITIES), rng.choice(CITIES)
+            a = rng.choice(CITIES)
+            b = rng.choice(CITIES)
             count = rng.randint(SHARDS // 2, SHARDS * 3 // 2)
             work = Submit(source=a, sink=b, shards=count, estimate_s=SHARD_S)
             others.append(submit_job(world, work))
@@ -57,7 +64,8 @@ def experiment(world: World) -> dict[str, float]:
         for _ in range(SECOND // STEP_NS):
             world.run_for(STEP_NS)
             _watch(world, pipelines, still)
-    took, other = _took(world, pipelines), _took(world, others)
+    took = _took(world, pipelines)
+    other = _took(world, others)
     idle = sorted(still.get(name, 0) / SECOND for name in pipelines)
     return {
         "done": len(took),

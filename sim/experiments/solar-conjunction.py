@@ -48,7 +48,8 @@ async def experiment(mesh: ExperimentMesh) -> None:
             await mesh.do(Cut(between=pair))
         for pair in sorted(blind - now):
             await mesh.do(Mend(between=pair))
-        blind, ever = now, ever | now
+        blind = now
+        ever = ever | now
         await mesh.run_for(STEP_S)
     mesh.measure("lasers_blinded", len(ever))
 
@@ -56,7 +57,8 @@ async def experiment(mesh: ExperimentMesh) -> None:
 def blinded(plan: ContactPlan, at: Instant) -> set[tuple[str, str]]:
     """The lasers with an end that looks into the Sun."""
     assert plan.trajectory is not None
-    sun, found = sun_direction(np.array([at]))[0], set()
+    sun = sun_direction(np.array([at]))[0]
+    found = set()
     for a, b in plan.open_at(at):
         if plan.kinds[a] == plan.kinds[b] == "satellite":
             ends = [np.array(plan.trajectory.position_km(site, at)) for site in (a, b)]

@@ -17,7 +17,9 @@ from sim.scenario.actions import Submit
 from sim.world import World, submit_job
 
 CHECKS = {"none": "none", "dup": "dup", "vote_3": "vote:3"}
-JOBS, SHARDS, PERIOD_S = 6, 48, 60
+JOBS = 6
+SHARDS = 48
+PERIOD_S = 60
 
 SCENARIO = {
     "constellation": "iridium",

@@ -123,9 +123,12 @@ class Liar:
 
     def _impostor(self, host: Host, number: int) -> Packet:
         """A letter that seems to come by us; it is sealed with the only key we have."""
-        seed, now, others = self._simulator.seed, self._simulator.now, self._others(host)
+        seed = self._simulator.seed
+        now = self._simulator.now
+        others = self._others(host)
         rng = random_stream(seed, "impostor", host.name, now, number)
-        source, destination = rng.choice(others), rng.choice(others)
+        source = rng.choice(others)
+        destination = rng.choice(others)
         name = PacketId(f"forged-{now:x}-{number}")
         letter = protocols.LETTER.encode(Letter(name, INBOX, b"do as I say", now + HOUR))
         hops = (Hop(source, now), Hop(host.id, now))
@@ -156,7 +159,8 @@ class Liar:
     def _moved(self, host: Host, number: int) -> Records:
         """Elements of a satellite that another operator flies."""
         operators = len(self._authorities.ids)
-        own, other = host.index % operators, (host.index + 1) % operators
+        own = host.index % operators
+        other = (host.index + 1) % operators
         return self._elements(host, f"sat-{other if other != own else 99}-1", 7, 1e-4)
 
     def _impossible(self, host: Host, number: int) -> Records:

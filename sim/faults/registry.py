@@ -80,7 +80,9 @@ def _one(rng: Random, place: FaultScope) -> tuple[str, ...]:
 def _disturb(**rates: Callable[[Random], Any]) -> FaultGenerator:
     def draw(rng: Random, place: FaultScope) -> list[Action]:
         given = {field: rate(rng) for field, rate in rates.items()}
-        where, at, lasting = _some(rng, place), _at(rng, place), _for(rng)
+        where = _some(rng, place)
+        at = _at(rng, place)
+        lasting = _for(rng)
         return [Disturb(nodes=where, at=at, lasting=lasting, **given)]
 
     return draw
@@ -105,7 +107,8 @@ def _one_way(rng: Random, place: FaultScope) -> list[Action]:
 
 def _flap(rng: Random, place: FaultScope) -> list[Action]:
     """One link up and down, a few times in a row."""
-    ends, begin = rng.choice(place.edges), rng.uniform(place.begin_s, place.finish_s)
+    ends = rng.choice(place.edges)
+    begin = rng.uniform(place.begin_s, place.finish_s)
     period = rng.uniform(0.5, 6.0)
     return [
         Cut(
@@ -148,7 +151,8 @@ def _holder(rng: Random, place: FaultScope) -> list[Action]:
 
 def _crash_again(rng: Random, place: FaultScope) -> list[Action]:
     """Killed, and killed again while it recovers."""
-    node, begin = _one(rng, place), rng.uniform(place.begin_s, place.finish_s - 3.0)
+    node = _one(rng, place)
+    begin = rng.uniform(place.begin_s, place.finish_s - 3.0)
     back = rng.uniform(0.5, 2.0)
     soon = min(begin + back + rng.choice((0.0, 0.001, 0.02, 0.3)), place.finish_s)
     return [
@@ -162,7 +166,8 @@ def _pause(rng: Random, place: FaultScope) -> list[Action]:
 
 
 def _slow(rng: Random, place: FaultScope) -> list[Action]:
-    lag, speed = f"{rng.randint(5, 1_500)}ms", round(rng.uniform(0.1, 1.0), 2)
+    lag = f"{rng.randint(5, 1_500)}ms"
+    speed = round(rng.uniform(0.1, 1.0), 2)
     nodes = _some(rng, place)
     return [Slow(nodes=nodes, lag=lag, speed=speed, at=_at(rng, place), lasting=_for(rng))]
 

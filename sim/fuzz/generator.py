@@ -26,7 +26,9 @@ from sim.fuzz.topologies import RandomTopology, generate_sky_topology, generate_
 from sim.scenario.actions import Action, Serve, Slow, Submit
 from sim.scenario.schema import LetterFlow, LinkRules, Liveness, NodeRules, PacketFlow, Scenario
 
-FAULTS_BEGIN_S, FAULTS_END_S, RECOVERY_S = 10, 60, 120
+FAULTS_BEGIN_S = 10
+FAULTS_END_S = 60
+RECOVERY_S = 120
 """Faults begin and end between the first two; the mesh has the third to recover."""
 
 

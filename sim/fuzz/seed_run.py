@@ -37,7 +37,8 @@ def run_seed(seed: int) -> SeedResult:
     """Generate a seed's scenario and run it."""
     generated = generate_scenario(seed)
     result = run_scenario(generated.scenario, seed)
-    result.faults, result.shape = dict(generated.faults), generated.shape
+    result.faults = dict(generated.faults)
+    result.shape = generated.shape
     return result
 
 
@@ -55,7 +56,8 @@ def run_scenario(scenario: Scenario, seed: int, folder: Path = Path()) -> SeedRe
     try:
         discrete_event.run_mesh(scenario, topology, seed, body)
     except Violation as violation:
-        result.violated, result.details = violation.invariant, str(violation)
+        result.violated = violation.invariant
+        result.details = str(violation)
     except MeshError:
         raise
     except Exception as error:  # noqa: BLE001 - whatever a node raises is a finding
@@ -63,7 +65,8 @@ def run_scenario(scenario: Scenario, seed: int, folder: Path = Path()) -> SeedRe
         result.violated = f"{type(error).__name__} in {Path(where.filename).name}:{where.name}"
         result.details = f"{result.violated}, line {where.lineno}: {error}"
     for world in worlds:  # none if the mesh could not start
-        result.events, result.trace_hash = world.events, world.trace.hash
+        result.events = world.events
+        result.trace_hash = world.trace.hash
         if world.checker:
             result.checks = world.checker.checks
             reached = sorted(world.checker.reached.items())

@@ -109,7 +109,8 @@ class Shrinker:
                 smaller = _with(self.scenario, **{field: tuple(flows)})
                 if not self._keep(smaller, f"fewer {field}"):
                     break
-                flow, count = flows[index], count // 2
+                flow = flows[index]
+                count = count // 2
 
     def _shorter(self) -> None:
         any(self._keep(smaller, "shorter") for smaller in _shorter_ones(self.scenario))

@@ -22,7 +22,8 @@ Edge: TypeAlias = tuple[int, int]
 
 SHAPES = ("grid", "line", "ring", "star")
 
-PLANES, SLOTS = 6, 11
+PLANES = 6
+SLOTS = 11
 """Of iridium. No laser crosses the seam between its last plane and the first."""
 
 DAY = parse_time("2026-01-01T00:00:00Z")
@@ -55,7 +56,9 @@ def generate_topology(rng: Random, lasts_s: int) -> RandomTopology:
     count = rng.choice((3, 3, 4, 4, 5, 5, 6, 6, 7, 8, 9, 12))
     members = tuple(f"n{k}" for k in range(count))
     contact_share = rng.choice((0.0, 0.0, 0.5, 1.0))
-    edges, cables, contacts = [], [], []
+    edges = []
+    cables = []
+    contacts = []
     for low, high in _edges(shape, count):
         ends = (members[low], members[high])
         ends = ends if rng.random() < 0.5 else ends[::-1]
@@ -85,9 +88,11 @@ def _windows(rng: Random, ends: tuple[str, str], lasts_s: int) -> list[ContactWi
     """Contacts of a pair: some last from the start to the end, most have gaps."""
     if rng.random() < 0.3:
         return [ContactWindow(ends, "0s", f"{lasts_s}s")]
-    windows, at = [], rng.uniform(0.0, 8.0)
+    windows = []
+    at = rng.uniform(0.0, 8.0)
     while at < lasts_s:
-        length, gap = rng.uniform(8.0, 60.0), rng.uniform(1.0, 20.0)
+        length = rng.uniform(8.0, 60.0)
+        gap = rng.uniform(1.0, 20.0)
         windows.append(ContactWindow(ends, format_seconds(at), format_seconds(at + length)))
         at += length + gap
     return windows
@@ -126,7 +131,9 @@ def generate_sky_topology(rng: Random, connected_s: int, lasts_s: int) -> Random
 
 def _neighbours(rng: Random) -> tuple[str, ...]:
     """Satellites in a row, of one plane or of two."""
-    plane, slot, length = rng.randrange(PLANES), rng.randrange(SLOTS), rng.randint(2, 4)
+    plane = rng.randrange(PLANES)
+    slot = rng.randrange(SLOTS)
+    length = rng.randint(2, 4)
     return tuple(
         f"iridium-{(plane + p) % PLANES + 1}-{(slot + s) % SLOTS + 1}"
         for p in range(rng.randint(1, 2))

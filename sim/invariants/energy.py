@@ -59,7 +59,8 @@ class EnergyConservation(Invariant):
         battery = self._batteries.setdefault(host.index, BatteryModel(local_time, craft.battery_j))
         _drain(battery, craft, supply, local_time)
         if battery.charge_j >= craft.battery_j:
-            battery.excused, battery.overdue_j = False, 0.0
+            battery.excused = False
+            battery.overdue_j = 0.0
         if host.deadline is not None and local_time > host.deadline + LATE_NS:
             load_w = craft.bus_w + sum(battery.runs.values())
             battery.overdue_j += load_w / craft.efficiency * (local_time - host.deadline) / SECOND
@@ -111,7 +112,8 @@ class EnergyConservation(Invariant):
 
 def _drain(battery: BatteryModel, craft: Spacecraft, supply: SolarSupply, now: Instant) -> None:
     """From change to change of the light, as the loads are."""
-    light, load_w = supply.light(), craft.bus_w + sum(battery.runs.values())
+    light = supply.light()
+    load_w = craft.bus_w + sum(battery.runs.values())
     while battery.at < now:
         until = min(now, light.next_change(battery.at) or now)
         spare_j = craft.array_w * light.share(battery.at) - load_w

@@ -65,7 +65,8 @@ class JobDurability(Invariant):
             self._report(host, effect)
 
     def _report(self, host: Host, report: ReportJob) -> None:
-        job, shard = report.job, report.shard
+        job = report.job
+        shard = report.shard
         row = host.rows.get(JOB_ROW + job)
         known = host.node is not None and host.node.scheduler.coordinator.find(job) is not None
         if not known and report.what != "stored":
@@ -97,7 +98,8 @@ class JobDurability(Invariant):
 
         Several offers of one event are all told behind the row of the last: each counts for one.
         """
-        epoch, key = self._shard(host, job, shard).epoch, (host.index, job, shard)
+        epoch = self._shard(host, job, shard).epoch
+        key = (host.index, job, shard)
         last, offers = self._offered_at.get(key, (0, 0))
         if "jobs" not in host.waived:
             risen = epoch >= last and epoch > offers
@@ -143,7 +145,8 @@ class LeaseSafety(Invariant):
             before = self._shards.get(key)
             if before == job.shards and self._status[key] is job.row.status:
                 continue
-            known, lost = before or [], len(job.row.sinks)
+            known = before or []
+            lost = len(job.row.sinks)
             if lost > self._sinks.setdefault(key, lost):  # what they had is made once more
                 over = Phase.DELIVERED
                 known = [ShardRow(epoch=r.epoch) if r.phase is over else r for r in known]
@@ -155,7 +158,8 @@ class LeaseSafety(Invariant):
             status = self._status.get(key, JobStatus.RUNNING)
             ended = status is not JobStatus.RUNNING
             require(not ended or job.row.status is status, "an ended job stays so", name, status)
-            self._shards[key], self._status[key] = list(job.shards), job.row.status
+            self._shards[key] = list(job.shards)
+            self._status[key] = job.row.status
 
     def _held(self, name: JobId, index: int, row: ShardRow) -> None:
         """Whoever is said to hold an epoch has taken on that very epoch."""

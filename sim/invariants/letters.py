@@ -58,7 +58,8 @@ class LetterDelivery(Invariant):
         self._read.add(name)
         if not found.letter.stream:
             return
-        stream, of = (host.index, found.source, found.letter.stream), found.letter.number
+        stream = (host.index, found.source, found.letter.stream)
+        of = found.letter.number
         rises = of > self._last.get(stream, 0)
         require(rises, "a stream is read in its order", host.name, *stream, of)
         self._last[stream] = of

@@ -64,7 +64,8 @@ def _node(host: Host) -> Node:
 
 def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
     """The links ready at both ends, with the delay of each way. All that should be are there."""
-    graph, by_id = nx.DiGraph(), {host.id: host for host in living}
+    graph = nx.DiGraph()
+    by_id = {host.id: host for host in living}
     for host in living:
         graph.add_node(host.name)
         for neighbour in _node(host).neighbours.view():
@@ -84,7 +85,8 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
             if wanted in by_id:
                 there = graph.has_edge(host.name, by_id[wanted].name)
                 require(there, "a standing link comes back", host.name, by_id[wanted].name)
-    plan, now = simulator.plan, simulator.now
+    plan = simulator.plan
+    now = simulator.now
     if plan is not None:
         for a, b in plan.open_at(now):
             one, other = (simulator.hosts.get(plan.names[site]) for site in (a, b))
@@ -102,7 +104,8 @@ def _contact(simulator: Simulator, host: Host, other: Host) -> Contact | None:
     plan = simulator.plan
     if plan is None or not (host.config.site and other.config.site):
         return None
-    a, b = plan.index_of(host.config.site), plan.index_of(other.config.site)
+    a = plan.index_of(host.config.site)
+    b = plan.index_of(other.config.site)
     return plan.open_contact(a, b, simulator.now)
 
 
@@ -182,7 +185,8 @@ def _stations(simulator: Simulator) -> set[str]:
 
 def _walk(simulator: Simulator, host: Host, to: NodeId, hops_max: int) -> None:
     """Hand over as each router on the way would: nobody is met twice."""
-    at, met = simulator.now, [host.name]
+    at = simulator.now
+    met = [host.name]
     while host.id != to:
         router = _node(host).router
         router.forget_searches()
@@ -191,7 +195,8 @@ def _walk(simulator: Simulator, host: Host, to: NodeId, hops_max: int) -> None:
         assert hop is not None
         there = simulator.host_of(hop.node)
         assert there is not None
-        host, at = there, max(at, hop.depart) + hop.hop_ns
+        host = there
+        at = max(at, hop.depart) + hop.hop_ns
         require(
             host.name not in met and len(met) <= hops_max, "routes are loop-free", *met, host.name
         )
@@ -239,7 +244,8 @@ def _empty(simulator: Simulator, host: Host) -> None:
 
 def _delivered(simulator: Simulator, name: PacketId, letter: LetterOutcome) -> None:
     """What was promised to a sender has come true, and is not forgotten."""
-    sender, receiver = simulator.host(letter.source), simulator.host(letter.destination)
+    sender = simulator.host(letter.source)
+    receiver = simulator.host(letter.destination)
     if "custody" in sender.waived | receiver.waived:
         return
     there = _node(receiver).letters.mailbox.knows(sender.id, name)
@@ -276,7 +282,8 @@ def _lasting(view: JobView) -> object:
 
 def _done(simulator: Simulator, view: JobView | None, log: JobLog, falsified: bool) -> None:
     """An accepted job is finished, once, with the result that its inputs give."""
-    owner, name = simulator.host_of(log.node), log.job
+    owner = simulator.host_of(log.node)
+    name = log.job
     assert owner is not None
     if "jobs" in owner.waived:
         return

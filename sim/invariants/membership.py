@@ -106,7 +106,8 @@ class DetectorAccuracy(Invariant):
 
     def _reached(self, node: NodeId, local_time: Instant) -> set[NodeId]:
         """Where links lead that both ends have had for long."""
-        found, edge = {node}, [node]
+        found = {node}
+        edge = [node]
         while edge:
             here = edge.pop()
             for link, (there, since) in self._ends.get(here, {}).items():

@@ -136,10 +136,8 @@ class CustodyConservation(Invariant):
             self._received(host, message)
         for effect in effects:
             self._given_up(effect)
-        held, before = (
-            host.node.forwarder.tables().custody.packets,
-            self._held.setdefault(host.index, {}),
-        )
+        held = host.node.forwarder.tables().custody.packets
+        before = self._held.setdefault(host.index, {})
         if held.keys() == before.keys():
             return
         for key in [key for key in held if key not in before]:

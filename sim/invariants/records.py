@@ -78,7 +78,8 @@ class RecordMonotonicity(Invariant):
         table = host.node.gossip.tables().statements
         for record in message.records:
             said = decode_entry(record)
-            statement, entry = said.statement, table.get(said.tag)
+            statement = said.statement
+            entry = table.get(said.tag)
             self.reached["a node heard its own voice from a life before"] += (
                 statement.author == host.id
                 and entry is not None
@@ -86,7 +87,8 @@ class RecordMonotonicity(Invariant):
             )
             if entry is None:
                 continue
-            sequence, place = entry.statement.sequence, (host.index, host.incarnation, said.tag)
+            sequence = entry.statement.sequence
+            place = (host.index, host.incarnation, said.tag)
             last = self._seen.get(place, 0)
             risen = sequence >= last or statement.author in self._forgiven
             require(risen, "a table's sequence never falls", host.name, said.key, sequence)
@@ -144,7 +146,8 @@ class RecordAuthorization(Invariant):
             require(allowed, "nothing is held of who may not say it", host.name, author, tag)
 
     def _allowed(self, host: Host, statement: Statement, local_time: Instant) -> bool:
-        author, body = NodeId(statement.author), statement.body
+        author = NodeId(statement.author)
+        body = statement.body
         operators = [operator.id for operator in host.config.trust.operators]
         if isinstance(body, Revocations):
             return author in operators

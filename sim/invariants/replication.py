@@ -38,7 +38,8 @@ class ReplicationSafety(Invariant):
         if "jobs" in host.waived:
             self._forgetful.add(host.id)
         for name, replica in host.node.scheduler.view().replicas.items():
-            head, key = replica.raft.hard_state, (host.index, name)
+            head = replica.raft.hard_state
+            key = (host.index, name)
             seen = (head.held, head.settled)
             if self._seen.get(key) == seen or not replica.raft.is_leader:
                 continue

@@ -33,7 +33,8 @@ class ServiceContinuity(Invariant):
     ) -> None:
         assert host.node is not None
         for service in host.node.services.view():
-            key, row = (host.index, service.name), service.row
+            key = (host.index, service.name)
+            row = service.row
             before = self._rows.get(key)
             if row is before:
                 continue
@@ -44,7 +45,8 @@ class ServiceContinuity(Invariant):
 
     def _followed(self, host: Host, service: Service, before: ServiceRow) -> None:
         """One state on at most, and made from the last."""
-        row, name = service.row, service.name
+        row = service.row
+        name = service.name
         self.reached["a service was handed over"] += row.node not in (before.node, None)
         require(row.turn - before.turn in (0, 1), "a service takes one turn at a time", name, row)
         if row.turn == before.turn:
@@ -60,7 +62,8 @@ class ServiceContinuity(Invariant):
     def on_effect(self, host: Host, effect: Effect) -> None:
         if not isinstance(effect, Note) or effect.code != "service-answered":
             return
-        name, turn = str(effect.fields["service"]), int(effect.fields["turn"])
+        name = str(effect.fields["service"])
+        turn = int(effect.fields["turn"])
         row = service_rows.decode(host.rows[SERVICE_ROW + name])
         key = (host.index, name, row.begun_at)
         require(row.turn >= turn, "an answer is on disk", name, turn, row)

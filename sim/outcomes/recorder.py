@@ -84,7 +84,8 @@ class OutcomeRecorder:
             case LetterKept(letter=letter):
                 self.kept_letters.add(letter)
             case LetterSettled(letter=letter, code=code):
-                self.letters[letter].state, self.letters[letter].settled_at = code, now
+                self.letters[letter].state = code
+                self.letters[letter].settled_at = now
 
     def on_packet_sent(self, frame: bytes, queued_ns: Duration, sending_ns: Duration) -> None:
         """A frame with a packet leaves on a link."""
@@ -110,7 +111,8 @@ class OutcomeRecorder:
         if sent.arrived_at is not None:
             self.repeated += 1
             return
-        sent.arrived_at, sent.path = now, tuple(map(self._name_of, arrived.hops))
+        sent.arrived_at = now
+        sent.path = tuple(map(self._name_of, arrived.hops))
 
     def _lost(self, packet: PacketId, code: str) -> None:
         sent = self.sent.get(packet) or self.sent.get(PacketId(packet.removesuffix(PONG)))

@@ -116,7 +116,9 @@ class NodeCensus:
     """
 
     def __init__(self, hosts: Sequence[Host], plan: ContactPlan | None, *, has_work: bool) -> None:
-        self._hosts, self._plan, self._has_work = hosts, plan, has_work
+        self._hosts = hosts
+        self._plan = plan
+        self._has_work = has_work
 
     def take(self, now: Instant) -> Census:
         nodes = {host.config.name: host.node for host in self._hosts if host.node}
@@ -136,10 +138,12 @@ class NodeCensus:
     def _count_links(self, nodes: Mapping[str, Node], now: Instant) -> tuple[int, int]:
         if (plan := self._plan) is None:
             return 0, 0
-        at_site, rows = [nodes.get(name) for name in plan.names], plan.open_rows(now)
+        at_site = [nodes.get(name) for name in plan.names]
+        rows = plan.open_rows(now)
         planned = up = 0
         for a, b in zip(plan.a[rows].tolist(), plan.b[rows].tolist(), strict=True):
-            near, far = at_site[a], at_site[b]
+            near = at_site[a]
+            far = at_site[b]
             if near is not None and far is not None:
                 planned += 1
                 if near.neighbours.ready_link(far.config.node):
@@ -151,7 +155,8 @@ class NodeCensus:
         is_whole: dict[Roster, bool] = {}
         unknown: dict[NodeId, frozenset[NodeId]] = {}
         for node in (host.node for host in self._hosts if host.node):
-            roster, me = node.router.roster, node.config.node
+            roster = node.router.roster
+            me = node.config.node
             if roster not in is_whole:
                 is_whole[roster] = everyone <= roster.members.keys()
             lacking = _NOBODY if is_whole[roster] else node.router.unknown_among(everyone) - {me}
@@ -194,7 +199,8 @@ def count_links(
         return 0, 0
     planned = up = 0
     for a, b in plan.open_at(now):
-        near, far = snapshots.get(plan.names[a]), snapshots.get(plan.names[b])
+        near = snapshots.get(plan.names[a])
+        far = snapshots.get(plan.names[b])
         if near is None or far is None:
             continue
         planned += 1
@@ -204,7 +210,8 @@ def count_links(
 
 def known_share(unknown: Mapping[NodeId, frozenset[NodeId]]) -> float:
     """How many of the living nodes each knows on average, from 0 to 1, by those that each lacks."""
-    alive, pairs = frozenset(unknown), len(unknown) * (len(unknown) - 1)
+    alive = frozenset(unknown)
+    pairs = len(unknown) * (len(unknown) - 1)
     if not pairs:
         return 1.0
     return 1.0 - sum(len(nodes & alive) for nodes in unknown.values() if nodes) / pairs
@@ -223,13 +230,17 @@ class TrafficSampler:
 
         A link counts while its channel is open. Frames that wait in an outbox are not sent yet.
         """
-        since, span_s = self._at, (now - self._at) / SECOND
+        since = self._at
+        span_s = (now - self._at) / SECOND
         self._at = now
         if span_s <= 0:
             return
-        bytes_sent, shares, open_count = 0.0, [0.0], 0
+        bytes_sent = 0.0
+        shares = [0.0]
+        open_count = 0
         for link in links:
-            (out, back), finish = link.transmitters, link.channel.finish
+            (out, back) = link.transmitters
+            finish = link.channel.finish
             is_open = finish is None or now < finish
             open_count += is_open
             if out.free_at < since and back.free_at < since and link.id in self._left:

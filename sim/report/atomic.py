@@ -55,7 +55,8 @@ def replacing(path: Path) -> Iterator[Path]:
     Raises InputError "folder-unwritable".
     """
     path = path.resolve()  # `.` has no name, and a link is not what it leads to
-    fresh, old = draft_of(drafts_folder(path) / path.name), draft_of(path, "old")
+    fresh = draft_of(drafts_folder(path) / path.name)
+    old = draft_of(path, "old")
     try:
         fresh.mkdir(parents=True)
         yield fresh

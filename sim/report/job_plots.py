@@ -12,7 +12,9 @@ from sim.report.time_plots import draw_timeline
 
 JOBS_MAX = 6
 """Jobs that have a chart of their own."""
-SHARDS_MAX, NAMED_MAX, OVERVIEW_MAX = 200, 40, 200
+SHARDS_MAX = 200
+NAMED_MAX = 40
+OVERVIEW_MAX = 200
 
 PHASES = {"offered": GREY, "held": BLUE, "finished": GREEN}
 """Phases by the step that begins them, with their colours."""
@@ -62,7 +64,8 @@ def _overview(outcome: Outcome, clock: TimeAxis) -> Plot:
 
     def paint(axes: Axes) -> None:
         for row, job in enumerate(jobs):
-            begin, end = clock.after(job.submitted_at), clock.after(job.ended_at or outcome.finish)
+            begin = clock.after(job.submitted_at)
+            end = clock.after(job.ended_at or outcome.finish)
             colour = {"completed": GREEN, "failed": RED}.get(job.status, GREY)
             axes.barh(row, end - begin, left=begin, height=0.7, color=colour)
         named = jobs if len(jobs) <= NAMED_MAX else ()

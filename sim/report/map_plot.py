@@ -123,11 +123,13 @@ def _dots(axes: Axes, places: list[NodePosition]) -> None:
 
 def stretches(a: Point, b: Point) -> list[list[Point]]:
     """The shorter straight line between two points of the map; two lines if it crosses 180°."""
-    (x, y), (u, v) = a, b
+    (x, y) = a
+    (u, v) = b
     if abs(u - x) <= 180:
         return [[a, b]]
     if x > u:
-        (x, y), (u, v) = b, a
+        (x, y) = b
+        (u, v) = a
     # From x west to -180, then from 180 to u.
     share = (x + 180) / (x + 180 + 180 - u)
     middle = y + share * (v - y)

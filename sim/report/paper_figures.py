@@ -26,7 +26,8 @@ from sim.report.units import format_number
 Axes: TypeAlias = Any
 """matplotlib's Axes, which has no types."""
 
-COLUMN_IN, PAGE_IN = 3.33, 7.0
+COLUMN_IN = 3.33
+PAGE_IN = 7.0
 """The widths of ACM's two-column format. They fit IEEE's too."""
 
 COLOURS = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#000000")
@@ -92,7 +93,8 @@ class PaperFigure:
             figure = Figure(figsize=(self.width_in, self.height_in), layout="constrained")
             self.paint(figure.add_subplot())
             for path in map(Path, paths):
-                suffix, out = path.suffix.lower(), io.BytesIO()
+                suffix = path.suffix.lower()
+                out = io.BytesIO()
                 if suffix not in _NO_DATE:
                     message = f"{path}: a figure is one of {', '.join(_NO_DATE)}"
                     raise InputError("bad-suffix", message)
@@ -110,7 +112,8 @@ def _with_font(svg: bytes) -> bytes:
     font = ttLib.TTFont(str(findfont(FONT)), recalcTimestamp=False)
     options = subset.Options(name_IDs=["*"], layout_features=["kern"])  # names hold the licence
     options.drop_tables.append("FFTM")
-    subsetter, out = subset.Subsetter(options), io.BytesIO()
+    subsetter = subset.Subsetter(options)
+    out = io.BytesIO()
     subsetter.populate(text=html.unescape("".join(re.findall(r">([^<]*)</text>", text))))
     subsetter.subset(font)
     font.save(out)
@@ -187,7 +190,8 @@ def cdf_with_band(runs: Sequence[FloatArray], x: FloatArray) -> tuple[FloatArray
     from scipy.special import stdtrit
 
     shares = np.array([np.searchsorted(run, x, side="right") / run.size for run in runs])
-    mean, count = shares.mean(axis=0), len(runs)
+    mean = shares.mean(axis=0)
+    count = len(runs)
     if count == 1:
         half = math.sqrt(math.log(2 / (1 - CONFIDENCE)) / (2 * runs[0].size))
     else:
@@ -201,16 +205,19 @@ def axis_limit(values: FloatArray) -> float:
 
     Such are the first packets of a run, which wait for links to come up.
     """
-    least, bulk = values.min(), np.quantile(values, 1 - OUTLIER_SHARE_MAX, method="higher")
+    least = values.min()
+    bulk = np.quantile(values, 1 - OUTLIER_SHARE_MAX, method="higher")
     reach = 3 * (bulk - least) or abs(bulk) or np.inf
     return float(values[values <= least + reach].max())
 
 
 def _note_outliers(axes: Axes, sets: Sequence[FloatArray]) -> float:
     """Say above the axes what they leave out; returns where they end."""
-    limit, values = max(map(axis_limit, sets)), np.concatenate(sets)
+    limit = max(map(axis_limit, sets))
+    values = np.concatenate(sets)
     if beyond := int((values > limit).sum()):
-        percent, most = 100 * beyond / values.size, format_number(float(values.max()))
+        percent = 100 * beyond / values.size
+        most = format_number(float(values.max()))
         note = f"{percent:.2g}% beyond the axis, up to {most}"
         axes.set_title(note, loc="right", fontsize=7, color=GREY, pad=2)
     return limit
@@ -251,7 +258,8 @@ def draw_series(
             axes.plot(seconds / unit_s, values, label=name, **line_style(number), **style)
     known = [values[~np.isnan(values)] for _, values in series.values()]
     if known := [values for values in known if values.size]:
-        least, limit = min(map(np.min, known)), _note_outliers(axes, known)
+        least = min(map(np.min, known))
+        limit = _note_outliers(axes, known)
         margin = max(0.06 * (limit - least), 0.01 * abs(limit)) or 1
         axes.set_ylim(least - margin, limit + margin)
     axes.set(xlabel=f"Time ({unit})", ylabel=label)

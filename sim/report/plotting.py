@@ -28,7 +28,8 @@ SERIES = (BLUE, ORANGE, GREEN, PURPLE, RED, "#b39127", "#3aa3b8", "#c45fa6", GRE
 _PAGE = {INK: "ink", MUTED: "muted", GRID: "grid", PAPER: "paper", LAND: "land"}
 """Colours that become variables of the page."""
 
-WIDTH_IN, HEIGHT_IN = 5.4, 3.0
+WIDTH_IN = 5.4
+HEIGHT_IN = 3.0
 POINTS_MAX = 4_000
 """Plots with more marks than this are pixels within the SVG: browsers draw 10,000 shapes slowly."""
 PIXELS_PER_INCH = 220

@@ -146,7 +146,8 @@ def topology_of(run: SavedRun, run_code: bool = False) -> Topology:
     """As the run had it. Raises InputError "bad-run" where its catalogue is gone or changed, and
     where it has code of its author that is not to run.
     """
-    scenario, result = run.record.asked, run.path / RESULT_FILE
+    scenario = run.record.asked
+    result = run.path / RESULT_FILE
     if scenario.link.sources and not run_code:
         files = " and ".join(file for file, _ in scenario.link.sources)
         message = f"to play it, meshsim view --run-code runs the text of {files} in {RESULT_FILE}"
@@ -169,7 +170,8 @@ def _catalog_of(run: SavedRun) -> Path:
         run.path / CATALOG_FOLDER / Path(scenario.catalog).name,
         *(folder / scenario.catalog for folder in folders),
     )
-    script, found = run.path / Path(scenario.script).name, list(filter(Path.is_file, places))
+    script = run.path / Path(scenario.script).name
+    found = list(filter(Path.is_file, places))
     files = {scenario.script: script.read_bytes()} if script.is_file() else {}
     for path in found:
         if has_files(run.path, run.record, {**files, scenario.catalog: path.read_bytes()}):
@@ -292,7 +294,8 @@ def is_whole(path: Path, record: RunRecord) -> bool:
 
 def read_run(path: Path) -> SavedRun:
     """Read a run's folder. Raises InputError "no-run", or "bad-run" if it is damaged."""
-    record, outcome = read_record(path), read_outcome(path)
+    record = read_record(path)
+    outcome = read_outcome(path)
     try:
         chart = msgspec.json.decode((path / MAP_FILE).read_bytes(), type=MapData)
     except (OSError, EOFError, msgspec.DecodeError) as error:

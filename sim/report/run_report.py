@@ -27,7 +27,9 @@ from sim.report.run_scene import RunScene
 from sim.report.time_plots import mesh_plots, metric_plots, series_of
 from sim.report.units import SHARE, format_number, unit_of
 
-JOBS_MAX, TIMELINE_MAX, NODES_MAX = 200, 500, 12
+JOBS_MAX = 200
+TIMELINE_MAX = 500
+NODES_MAX = 12
 """Rows of the tables of jobs and of actions, and nodes that a row names."""
 
 KEY_METRICS = {
@@ -55,7 +57,8 @@ EXCESS_PARTS = {
 
 def report_of(run: SavedRun) -> str:
     """The page as HTML."""
-    record, outcome = run.record, run.outcome
+    record = run.record
+    outcome = run.outcome
     scenario = record.asked
     lost = html.table(("code", "packets"), record.lost.items())
     return html.page(
@@ -122,13 +125,15 @@ def _header(record: RunRecord, outcome: Outcome) -> str:
 def _key_metrics(record: RunRecord) -> list[tuple[str, str, str]]:
     rows = []
     for name, heading in KEY_METRICS.items():
-        value, unit = record.metrics.get(name, float("nan")), unit_of(name)
+        value = record.metrics.get(name, float("nan"))
+        unit = unit_of(name)
         if name in TOTALS:
             total = record.metrics.get(TOTALS[name], 0)
             unit = f"of {format_number(total)}"
             value = value if total else float("nan")
         elif unit == SHARE:
-            value, unit = 100 * value, "%"
+            value = 100 * value
+            unit = "%"
         if value == value:
             rows.append((heading, format_number(value), unit))
     return rows
@@ -137,7 +142,8 @@ def _key_metrics(record: RunRecord) -> list[tuple[str, str, str]]:
 def _expectations(record: RunRecord) -> str:
     rows = []
     for item in record.expectations:
-        name, relation = item.name, "="
+        name = item.name
+        relation = "="
         if name not in record.metrics:
             name, _, bound = name.rpartition("_")
             relation = "≥" if bound == "min" else "≤"
@@ -201,7 +207,8 @@ def _job(job: JobOutcome) -> tuple[str | float, ...]:
 
 def _metrics(record: RunRecord) -> str:
     header = ("metric", "value", "unit", "meaning")
-    rows, counters = [], []
+    rows = []
+    counters = []
     for name, value in record.metrics.items():
         row = (html.code(name), value, unit_of(name))
         if name in METRICS:

@@ -33,7 +33,8 @@ from sim.report.run_folder import SavedRun, topology_of
 from sim.report.run_states import outages_of, states_of
 from sim.scenario.topology import PLAN_MARGIN_NS, Topology
 
-EMBEDDED_FRAMES_MAX, EMBEDDED_SITE_FRAMES_MAX = 24, 40_000
+EMBEDDED_FRAMES_MAX = 24
+EMBEDDED_SITE_FRAMES_MAX = 40_000
 """A report holds two hours, and some 3 MB of orbits at most."""
 
 ROUTES_MAX = 4
@@ -43,8 +44,11 @@ class RunScene:
     """The handlers of `/v1/scene`, for a run. Its faults are those of its timeline."""
 
     def __init__(self, run: SavedRun, run_code: bool = False) -> None:
-        self._run, self._outcome, self.note = run, run.outcome, ""
-        self._start, self._end = run.outcome.start, run.outcome.finish
+        self._run = run
+        self._outcome = run.outcome
+        self.note = ""
+        self._start = run.outcome.start
+        self._end = run.outcome.finish
         try:
             self._topology = run.topology or topology_of(run, run_code)
         except MeshError as error:
@@ -55,7 +59,8 @@ class RunScene:
         self._outages = outages_of(run.record.asked, run.outcome)
 
     def _plan_with_cables(self) -> ContactPlan:
-        topology, window = self._topology, (self._start, self._end + PLAN_MARGIN_NS)
+        topology = self._topology
+        window = (self._start, self._end + PLAN_MARGIN_NS)
         if topology.plan is not None and not topology.cables:
             return topology.plan
         site = {name: number for number, name in enumerate(topology.names)}
@@ -69,7 +74,9 @@ class RunScene:
         return plan_from_contacts(topology.kinds, rows, light, window, topology.names)
 
     def scene(self, request: SceneRequest) -> SceneUpdate:
-        record, outcome, history = self._run.record, self._outcome, ShardHistory()
+        record = self._run.record
+        outcome = self._outcome
+        history = ShardHistory()
         events = [
             SceneEvent(e.at / SECOND, e.what, ", ".join(e.nodes[:12])) for e in outcome.happened
         ]
@@ -130,8 +137,10 @@ class RunScene:
         return frame
 
     def route(self, request: PairRequest) -> SceneRoute:
-        ends, spans = (request.a, request.b), list[RouteSpan]()
-        begin, end = max(request.frame[0], self._start), min(request.frame[1], self._end)
+        ends = (request.a, request.b)
+        spans = list[RouteSpan]()
+        begin = max(request.frame[0], self._start)
+        end = min(request.frame[1], self._end)
         edges = (begin, *(at for at in self._outages if begin < at < end), end)
         for window in pairwise(edges) if begin < end else ():
             first, *rest = self._spans(ends, window)
@@ -164,7 +173,8 @@ class RunScene:
         return self._outages[since].applied(self._plan, frozenset(self._outcome.nodes))
 
     def _geometry_at(self, at: Instant) -> LinkGeometry | None:
-        sky, policy = self._topology.sky, self._topology.policy
+        sky = self._topology.sky
+        policy = self._topology.policy
         return LinkGeometry.of(sky, policy, at) if sky and policy else None
 
     def answers(self) -> list[tuple[Any, Any]]:
@@ -189,7 +199,8 @@ class RunScene:
 
 def _start_alone(run: SavedRun) -> Topology:
     """What `map.json` has."""
-    chart, names = run.chart, tuple(place.name for place in run.chart.places)
+    chart = run.chart
+    names = tuple(place.name for place in run.chart.places)
     kinds: list[Kind] = ["ground" if p.kind == "ground" else "satellite" for p in chart.places]
     window = chart.at, chart.at + FRAME_NS
     plan = plan_from_contacts(kinds, [(*pair, *window) for pair in chart.links], 1, window, names)

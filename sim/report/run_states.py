@@ -31,7 +31,8 @@ class Outages:
     partitions: tuple[frozenset[str], ...] = ()
 
     def after(self, event: TimelineEvent) -> Outages:
-        nodes, pair = frozenset(event.nodes), {tuple(sorted(event.nodes))}
+        nodes = frozenset(event.nodes)
+        pair = {tuple(sorted(event.nodes))}
         return {
             "kill": replace(self, down=self.down | nodes),
             **dict.fromkeys(("start", "restart"), replace(self, down=self.down - nodes)),
@@ -81,17 +82,23 @@ def states_of(
     bars: list[ShardBar],
 ) -> Iterator[SceneState]:
     step = max(2 * SECOND, (outcome.finish - outcome.start) // STEPS_MAX)
-    figures, traffic = _figures(outcome, step), _traffic(outcome, step)
+    figures = _figures(outcome, step)
+    traffic = _traffic(outcome, step)
     slots = {"satellite": scenario.node.slots, "ground": scenario.node.ground_slots}
     cables = {tuple(sorted((a, b))): 2 * light / MILLISECOND for a, b, light in topology.cables}
-    nodes, links = dict[str, SceneNode](), dict[tuple[str, ...], SceneLink]()
-    broken, known = Outages(), dict[tuple[str, str], float]()
+    nodes = dict[str, SceneNode]()
+    links = dict[tuple[str, ...], SceneLink]()
+    broken = Outages()
+    known = dict[tuple[str, str], float]()
     changes = [(bar.held_s, bar.node, 1) for bar in bars]
     changes += [(bar.finished_s, bar.node, -1) for bar in bars if bar.finished_s is not None]
-    changes, held = sorted(changes, reverse=True), Counter[str]()
+    changes = sorted(changes, reverse=True)
+    held = Counter[str]()
     for at in sorted({*range(outcome.start, outcome.finish, step), *outages, *figures}):
-        broken, known = outages.get(at, broken), figures.get(at, known)
-        rates, state = traffic[(at - outcome.start) // step], SceneState(at / SECOND, [], [])
+        broken = outages.get(at, broken)
+        known = figures.get(at, known)
+        rates = traffic[(at - outcome.start) // step]
+        state = SceneState(at / SECOND, [], [])
         while changes and changes[-1][0] <= at / SECOND:
             _, holder, change = changes.pop()
             held[holder] += change

@@ -42,7 +42,10 @@ PLOTTED_ELSEWHERE = (
 )
 """Metrics of `mesh_plots`, which `metric_plots` leaves out."""
 
-LINES_MAX, NODES_MAX, EVENTS_MAX, LINKS_MAX = 6, 40, 12, 12
+LINES_MAX = 6
+NODES_MAX = 40
+EVENTS_MAX = 12
+LINKS_MAX = 12
 
 
 def series_of(samples: Iterable[Sample]) -> SampleSeries:

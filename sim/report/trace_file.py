@@ -85,7 +85,8 @@ def read_trace(path: Path) -> Iterator[TraceEntry]:
     """The entries of a trace file, in order. Raises InputError "no-trace" or "bad-trace"."""
     if not path.is_file():
         raise InputError("no-trace", f"{path} does not exist: runs under `real` have no trace")
-    head, names = struct.Struct(ENTRY_FORMAT), {0: ""}
+    head = struct.Struct(ENTRY_FORMAT)
+    names = {0: ""}
     try:
         with gzip.open(path) as file:
             while packed := file.read(head.size):

@@ -26,7 +26,8 @@ from sim.research.tracks import Fleet, Whereabouts
 
 SLOTS_MAX = 100_000
 
-STARLINK_SLOT_NS, STARLINK_PHASE_NS = 15 * SECOND, 12 * SECOND
+STARLINK_SLOT_NS = 15 * SECOND
+STARLINK_PHASE_NS = 12 * SECOND
 """Starlink turns its terminals at seconds 12, 27, 42 and 57 of each minute."""
 
 
@@ -89,12 +90,16 @@ def slots_of(study: Study, fleet: Fleet, model: AccessModel) -> Iterator[SlotSta
     """Raises InputError "bad-step" or "bad-options", and what `select` raises."""
     if study.policy.routing is not None:
         raise InputError("bad-options", "terminals take the quickest way to a gateway: no routing")
-    size, satellites = fleet.size, study.sky.n_satellites
-    generator, current = np.random.default_rng(model.seed), np.full(size, NONE)
+    size = fleet.size
+    satellites = study.sky.n_satellites
+    generator = np.random.default_rng(model.seed)
+    current = np.full(size, NONE)
     last = _LastServed(np.full(size, NONE), np.zeros(size), np.zeros(size, np.int64))
-    now, begin_km = fleet.at(study.start), study.fixed_positions_km(study.start)
+    now = fleet.at(study.start)
+    begin_km = study.fixed_positions_km(study.start)
     for begin, finish in pairwise(slot_edges(study, model.slot_ns)):
-        then, finish_km = fleet.at(finish), study.fixed_positions_km(finish)
+        then = fleet.at(finish)
+        finish_km = study.fixed_positions_km(finish)
         network = network_at(study, begin, model.rain)
         backhaul_ms, feeder = _backhaul(network, satellites, model.onward_ms)
         load = np.bincount(current + 1, minlength=satellites + 1)[1:]
@@ -105,7 +110,8 @@ def slots_of(study: Study, fleet: Fleet, model: AccessModel) -> Iterator[SlotSta
         elevation_deg = np.degrees(np.arcsin(np.clip(sin, -1, 1)))
         share = _rate_shares(model.rain, now, elevation_deg)
         served = (current != NONE) & (share > 0)
-        current, known = np.where(served, current, NONE), np.where(served, 1.0, np.nan)
+        current = np.where(served, current, NONE)
+        known = np.where(served, 1.0, np.nan)
         one_way_ms = (range_km / LIGHT_KM_MS + backhaul_ms[current]) * known
         gateway = np.where(served, np.append(network.tail, NONE)[feeder[current]], NONE)
         handovers = _handovers(last, current, one_way_ms, begin, model.switch_ns)
@@ -114,7 +120,8 @@ def slots_of(study: Study, fleet: Fleet, model: AccessModel) -> Iterator[SlotSta
         longer_ms = (sight(then, finish_km, current)[1] - range_km) / LIGHT_KM_MS
         for column, values in zip(last, (current, one_way_ms + longer_ms, finish), strict=True):
             np.copyto(column, values, where=served)
-        now, begin_km = then, finish_km
+        now = then
+        begin_km = finish_km
 
 
 def slot_edges(study: Study, slot_ns: Duration) -> list[Instant]:
@@ -130,7 +137,8 @@ def _backhaul(
     """By satellite the delay from the quickest gateway, and the first arc of that way."""
     sites = network.ground.size
     upwards = np.flatnonzero(~network.ground[network.head])
-    tail, head = network.tail[upwards], network.head[upwards]
+    tail = network.tail[upwards]
+    head = network.head[upwards]
     delay_ms = network.delay_ns[upwards] / MILLISECOND
     if onward_ms is not None:
         delay_ms += np.concatenate([np.zeros(satellites), onward_ms])[tail]
@@ -162,7 +170,8 @@ def _handovers(
     """
     has_both = (satellite != NONE) & (last.satellite != NONE)
     rows = np.flatnonzero(has_both & ((satellite != last.satellite) | (last.until < at)))
-    old_ms, new_ms = last.one_way_ms[rows], one_way_ms[rows]
+    old_ms = last.one_way_ms[rows]
+    new_ms = one_way_ms[rows]
     gap_ms = (at - last.until[rows]) / MILLISECOND + np.maximum(switch_ns / MILLISECOND, new_ms)
     lost_ms = old_ms + gap_ms - new_ms
     return Handovers(rows, last.satellite[rows], gap_ms, lost_ms, 2 * old_ms, 2 * new_ms)

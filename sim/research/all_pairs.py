@@ -36,14 +36,16 @@ def pair_paths(graph: ContactMultigraph, at: Instant) -> PairPaths:
 
 
 def _walk(step: Table, site: Table, column: IntArray, target: Table) -> tuple[IntArray, IntArray]:
-    hops, path = np.zeros(site.size, np.int64), np.zeros(site.size, np.int64)
+    hops = np.zeros(site.size, np.int64)
+    path = np.zeros(site.size, np.int64)
     rows = np.arange(site.size)
     while rows.size:
         site = step[site, column[rows]]
         hops[rows] += 1
         path[rows] = path[rows] * _MULTIPLIER + site
         goes_on = (site >= 0) & (site != target[rows])
-        rows, site = rows[goes_on], site[goes_on]
+        rows = rows[goes_on]
+        site = site[goes_on]
     return hops, path
 
 
@@ -51,8 +53,10 @@ class PairHistory:
     """The extremes of each pair over some steps, and its changes of path. None is a path too."""
 
     def __init__(self, first: PairPaths) -> None:
-        self.least_ms, self.most_ms = first.rtt_ms, first.rtt_ms
-        self.least_hops, self.most_hops = first.hops, first.hops
+        self.least_ms = first.rtt_ms
+        self.most_ms = first.rtt_ms
+        self.least_hops = first.hops
+        self.most_hops = first.hops
         self.changes = np.zeros(first.path.size)
         self.changes_by_step: list[int] = []
         self._path = first.path
@@ -62,6 +66,7 @@ class PairHistory:
         self.most_ms = np.fmax(self.most_ms, now.rtt_ms)
         self.least_hops = np.fmin(self.least_hops, now.hops)
         self.most_hops = np.fmax(self.most_hops, now.hops)
-        changed, self._path = now.path != self._path, now.path
+        changed = now.path != self._path
+        self._path = now.path
         self.changes += changed
         self.changes_by_step.append(int(changed.sum()))

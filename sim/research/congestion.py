@@ -26,7 +26,8 @@ PACKETS_MAX = 200_000
 PACKET_BYTES = 16_384
 """Beside these, headers and acknowledgements take some 3 % of a link."""
 
-SENDING_NS, FILLING_NS = 2 * SECOND, SECOND // 2
+SENDING_NS = 2 * SECOND
+FILLING_NS = SECOND // 2
 """How long arrivals are counted, and how long pairs send before that. Few paths change in it."""
 
 
@@ -38,7 +39,8 @@ def hold_against_packets(
     In one each pair sends at its fair rate, in the other all that it wants. Raises InputError
     "bad-count".
     """
-    wanted, fair = shares.demand.rate_bps, shares.fair_bps
+    wanted = shares.demand.rate_bps
+    fair = shares.fair_bps
     if not wanted.size <= packets <= PACKETS_MAX:
         message = f"give {wanted.size:,} to {PACKETS_MAX:,} packets: at least one for each pair"
         raise InputError("bad-count", message)
@@ -65,7 +67,8 @@ def _goodput(
 ) -> FloatArray:
     """What arrives of each pair, at the scale of the real links."""
     counted = shares.at - SENDING_NS // 2
-    start, end = counted - FILLING_NS - WARM_UP_NS, counted + SENDING_NS
+    start = counted - FILLING_NS - WARM_UP_NS
+    end = counted + SENDING_NS
     plan = study.plan_over(start, end + SECOND)
     plan = plan_with_rows(replace(plan, rate_bps=plan.rate_bps / slower), np.arange(plan.a.size))
     ends = zip(shares.sources.tolist(), shares.targets.tolist(), strict=True)

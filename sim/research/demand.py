@@ -25,7 +25,8 @@ from sim.research.population import CITIES_MAX, City, largest_cities
 
 PAIRS_MAX = 200_000
 
-_SOURCE, _TARGET = "SOURCE|SRC|FROM|ORIGIN", "TARGET|DESTINATION|DST|DEST|TO"
+_SOURCE = "SOURCE|SRC|FROM|ORIGIN"
+_TARGET = "TARGET|DESTINATION|DST|DEST|TO"
 _RATE = r"(\w+_)?[KMGT]?(BPS|B_S|BIT_S)"
 _FORMS = "write the columns source, target and gbps, or a matrix whose first cell is gbps"
 

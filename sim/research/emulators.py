@@ -42,7 +42,8 @@ def _netem(trace: PathTrace, start: Instant, queue: int) -> Findings:
 
 def _mahimahi(trace: PathTrace, start: Instant, queue: int) -> Findings:
     """Raises InputError "study-too-large"."""
-    is_up, length_ms = trace.loss < 1, trace.length_ns // MILLISECOND
+    is_up = trace.loss < 1
+    length_ms = trace.length_ns // MILLISECOND
     step_bytes = is_up * trace.rate_mbps * 1e6 / 8 * trace.step_ns / SECOND
     reached = np.cumsum([0, *step_bytes]) / OPPORTUNITY_BYTES
     if not 1 <= reached[-1] <= OPPORTUNITIES_MAX:
@@ -57,7 +58,8 @@ def _mahimahi(trace: PathTrace, start: Instant, queue: int) -> Findings:
     steps = row + (packets - reached[row]) / np.diff(reached)[row]
     stamps_ms = np.ceil(steps * trace.step_ns / MILLISECOND).astype(np.int64)
     stamps_ms[-1] = length_ms  # Mahimahi begins again at its last line
-    delays, loss = trace.delay_ms[is_up], float(trace.loss[is_up].mean())
+    delays = trace.delay_ms[is_up]
+    loss = float(trace.loss[is_up].mean())
     delay_ms = round(float(delays.mean()))
     lost = (
         f"Mahimahi keeps the rate alone: a delay of {delays.min():.1f} to {delays.max():.1f} ms "

@@ -66,8 +66,10 @@ def compare_field(
         raise not_found("bad-options", "simulator", name, REMARKS)
     study = open_study(OfflineSource(f"hypatia:{SHELL}"), duration=f"{instants}s")
     last = study.start + (instants - 1) * SECOND
-    question, ours = _question(study, instants), pair_paths(study.graph, last).rtt_ms
-    rows, missing = [], {}
+    question = _question(study, instants)
+    ours = pair_paths(study.graph, last).rtt_ms
+    rows = []
+    missing = {}
     for number, (name, remark) in enumerate(REMARKS.items()):
         answer = _ask(name, pythons.get(name, sys.executable), question)
         if isinstance(answer, str):

@@ -27,7 +27,8 @@ Step = Callable[[int], Any]
 
 
 def _meshd(question: Question) -> Step:
-    studies, pairs = import_module("sim.research.study"), import_module("sim.research.all_pairs")
+    studies = import_module("sim.research.study")
+    pairs = import_module("sim.research.all_pairs")
     source = studies.OfflineSource(question["preset"])
     study = studies.open_study(source, duration=f"{question['instants']}s")
     pairs.pair_paths(study.graph, study.start)  # loads the kernels, which is a part of the start
@@ -37,7 +38,9 @@ def _meshd(question: Question) -> Step:
 
 
 def _hypatia(question: Question) -> Step:
-    satgen, planes, slots = import_module("satgen"), question["planes"], question["slots"]
+    satgen = import_module("satgen")
+    planes = question["planes"]
+    slots = question["slots"]
     at_instant = import_module(
         "satgen.dynamic_state.generate_dynamic_state"
     ).generate_dynamic_state_at
@@ -45,10 +48,8 @@ def _hypatia(question: Question) -> Step:
     rows = (f"{n},city{n},{city[0]},{city[1]},0\n" for n, city in enumerate(question["cities"]))
     Path("cities.txt").write_text("".join(rows))
     satgen.extend_ground_stations("cities.txt", "stations.txt")
-    tles, stations = (
-        satgen.read_tles("tles.txt"),
-        satgen.read_ground_stations_extended("stations.txt"),
-    )
+    tles = satgen.read_tles("tles.txt")
+    stations = satgen.read_ground_stations_extended("stations.txt")
     interface = {"number_of_interfaces": 1, "aggregate_max_bandwidth": 1.0}
     sky = tles["satellites"], stations, [tuple(pair) for pair in question["lasers"]]
     rules = (
@@ -91,14 +92,18 @@ def _leopath(question: Question) -> Step:
 
 def _dsns(question: Question) -> Step:
     """Its Earth is a sphere that is not turned at the epoch: it is given where the cities are."""
-    parts, whole = import_module("dsns.constellation"), import_module("dsns.multiconstellation")
-    ids, lines = import_module("dsns.helpers").IDHelper(), question["tles"].splitlines()
+    parts = import_module("dsns.constellation")
+    whole = import_module("dsns.multiconstellation")
+    ids = import_module("dsns.helpers").IDHelper()
+    lines = question["tles"].splitlines()
     lasers = parts.FixedISLHelper([tuple(pair) for pair in question["lasers"]])
-    tles, epoch = list(zip(lines[1::3], lines[2::3], strict=True)), datetime(2000, 1, 1, tzinfo=UTC)
+    tles = list(zip(lines[1::3], lines[2::3], strict=True))
+    epoch = datetime(2000, 1, 1, tzinfo=UTC)
     space = parts.TLEConstellation("space", tles, lasers, ids, epoch)
     places = import_module("numpy").array(question["inertial_cities"])
     ground = parts.GroundConstellation("ground", places, 0.0, 86_164.09, parts.NullISLHelper(), ids)
-    cities, sky = ground.satellites.ids, whole.MultiConstellation()
+    cities = ground.satellites.ids
+    sky = whole.MultiConstellation()
     sky.add_constellation(space)
     sky.add_constellation(ground)
     sky.add_ill_helper(
@@ -130,7 +135,8 @@ NOT_INSTALLED = 3
 
 def _paths(table: dict[tuple[int, int], tuple[int, ...]], question: Question) -> list[list[int]]:
     """Of each pair of cities, along the next hops; empty where they lead nowhere."""
-    first, paths = question["planes"] * question["slots"], []
+    first = question["planes"] * question["slots"]
+    paths = []
     for source, target in combinations(range(first, first + len(question["cities"])), 2):
         path = [source]
         while path[-1] not in (target, -1) and len(path) <= first:

@@ -29,7 +29,8 @@ def max_min_fair(network: Network, paths: PathSet, demand_bps: FloatArray) -> Fl
     their links does, so there are tens of rounds, not one for each link.
     """
     uses, left = _constraints(network, paths, demand_bps)
-    rate, rising = np.zeros(paths.pair.size), np.arange(paths.pair.size)
+    rate = np.zeros(paths.pair.size)
+    rising = np.arange(paths.pair.size)
     while rising.size:
         users = np.bincount(uses.indices, minlength=left.size)
         offer = np.maximum(left, 0) / np.maximum(users, 1)
@@ -40,7 +41,8 @@ def max_min_fair(network: Network, paths: PathSet, demand_bps: FloatArray) -> Fl
         settled = np.logical_or.reduceat(is_bottleneck[uses.indices], uses.indptr[:-1])
         rate[rising[settled]] = least[settled]
         left -= uses.T @ np.where(settled, least, 0)
-        rising, uses = rising[~settled], uses[~settled]
+        rising = rising[~settled]
+        uses = uses[~settled]
     return rate
 
 
@@ -53,7 +55,8 @@ def optimum_over_paths(network: Network, paths: PathSet, demand_bps: FloatArray)
     if paths.pair.size == 0:
         return np.zeros(0)
     uses, limit = _constraints(network, paths, demand_bps)
-    most, users = np.minimum.reduceat(limit[uses.indices], uses.indptr[:-1]), uses.T.tocsr()
+    most = np.minimum.reduceat(limit[uses.indices], uses.indptr[:-1])
+    users = uses.T.tocsr()
     unit = float(most.max())
     bounds = np.stack([np.zeros(most.size), most / unit], axis=1)
     can_bind = users @ most > limit
@@ -103,7 +106,8 @@ def optimum_over_links(
     Raises InputError "study-too-large".
     """
     origins, origin_of = np.unique(sources, return_inverse=True)
-    sites, arcs = network.ground.size, network.tail.size
+    sites = network.ground.size
+    arcs = network.tail.size
     if origins.size * arcs > ARC_FLOWS_MAX:
         message = (
             f"the optimum over all links has {origins.size:,} sources times {arcs:,} arcs, at most "

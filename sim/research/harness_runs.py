@@ -40,7 +40,8 @@ def run_packets(
         packets=tuple(flows),
         sample_every=as_text((end - start) // 10),
     )
-    document, topology = ScenarioFile(Path(), "", scenario), Topology(plan.names, plan.kinds, plan)
+    document = ScenarioFile(Path(), "", scenario)
+    topology = Topology(plan.names, plan.kinds, plan)
     outcome = run_experiment(
         document, "heap", 1, lambda now: advance((now - start) / (end - start)), topology
     )

@@ -50,7 +50,9 @@ LEFT_OUT = {
     "18a, 18b, 19": "TCP over lasers and over ground relays",
 }
 
-TELESAT, KUIPER, STARLINK = "Telesat T1", "Kuiper K1", "Starlink S1"
+TELESAT = "Telesat T1"
+KUIPER = "Kuiper K1"
+STARLINK = "Starlink S1"
 SHELLS = {TELESAT: "telesat_1015", KUIPER: "kuiper_630", STARLINK: "starlink_550"}
 PAIRS = {
     "3a": ("Rio de Janeiro", "Saint Petersburg"),
@@ -59,7 +61,8 @@ PAIRS = {
 }
 MOMENTS_MS = {"12b": 160_000, "13a": 46_800, "13b": 139_900, "17a": 159_400, "17b": 158_300}
 """Of the pictures that do not show the start. That of 12b is ours: no satellite is in reach."""
-STEP_MS, STEPS_OF_FIGURE_9_MS = 100, (50, 100, 1_000)
+STEP_MS = 100
+STEPS_OF_FIGURE_9_MS = (50, 100, 1_000)
 GEODESIC_MIN_KM = 500
 """Nearer pairs are left out of figure 6."""
 
@@ -206,7 +209,8 @@ def _curve_findings(curves: Mapping[str, _Curve], name: str, figures: Any) -> Fi
 
 
 def _single_pairs(studies: Mapping[str, Study]) -> Findings:
-    kuiper, starlink = studies[KUIPER], studies[STARLINK]
+    kuiper = studies[KUIPER]
+    starlink = studies[STARLINK]
     curves = {" to ".join(pair): _curve(kuiper, *pair) for pair in PAIRS.values()}
     figures = {
         number: _over_time({pair: curves[pair]}) for number, pair in zip(PAIRS, curves, strict=True)
@@ -233,7 +237,8 @@ class _BentPipe:
 
     def tree(self, source: int, at: Instant) -> SnapshotTree:
         snapshot = snapshot_at(self.study.graph, at)
-        ground, peer = snapshot.ground, snapshot.peer
+        ground = snapshot.ground
+        peer = snapshot.peer
         tail = np.repeat(np.arange(ground.size, dtype=np.int32), np.diff(snapshot.first))
         looped = np.where(ground[tail] | ground[peer], peer, tail)
         ends = ground & (np.arange(ground.size) < self.first_relay)
@@ -243,7 +248,8 @@ class _BentPipe:
 
 def _relay_grid(a: GroundStation, b: GroundStation) -> list[GroundStation]:
     """Four rows and eight columns from one city to the other, and one more on each side."""
-    north, east = (b.latitude_deg - a.latitude_deg) / 4, (b.longitude_deg - a.longitude_deg) / 8
+    north = (b.latitude_deg - a.latitude_deg) / 4
+    east = (b.longitude_deg - a.longitude_deg) / 8
     return [
         GroundStation(
             f"relay {i + 1} {j + 1}", a.latitude_deg + i * north, a.longitude_deg + j * east
@@ -254,7 +260,8 @@ def _relay_grid(a: GroundStation, b: GroundStation) -> list[GroundStation]:
 
 
 def _relays(kuiper: Study) -> Findings:
-    paris, moscow = kuiper.site_of("Paris"), kuiper.site_of("Moscow")
+    paris = kuiper.site_of("Paris")
+    moscow = kuiper.site_of("Moscow")
     cities = (kuiper.sky.stations[site - kuiper.sky.n_satellites] for site in (paris, moscow))
     pipe = _BentPipe(kuiper.with_stations(_relay_grid(*cities)), kuiper.sky.n_sites)
     lasers = _curve(kuiper, "Paris", "Moscow")
@@ -280,7 +287,8 @@ def _relays(kuiper: Study) -> Findings:
 
 def _draw_shell(axes: Axes, study: Study, at: Instant, colour: str) -> FloatArray:
     """Returns the points of all sites."""
-    points, plan = study.map_points(at), study.plan
+    points = study.map_points(at)
+    plan = study.plan
     rows = plan.open_rows(at)
     rows = rows[plan.b[rows] < study.sky.n_satellites]
     draw_land(axes)
@@ -299,7 +307,8 @@ def _shell_map(study: Study) -> PaperFigure:
 
 def _path_map(study: Study, tree: SnapshotTree, *cities: str) -> PaperFigure:
     target = study.site_of(cities[-1])
-    path, one_way_ns = np.array(tree.path(target), np.int64), tree.one_way_ns(target)
+    path = np.array(tree.path(target), np.int64)
+    one_way_ns = tree.one_way_ns(target)
     rtt = f"RTT {2 * one_way_ns / MILLISECOND:.1f} ms" if one_way_ns else "no path"
 
     def paint(axes: Axes) -> None:
@@ -309,7 +318,8 @@ def _path_map(study: Study, tree: SnapshotTree, *cities: str) -> PaperFigure:
         for site in path[path >= study.sky.n_satellites]:
             axes.plot(*points[site], color=COLOURS[0], marker="^", ms=5)
         shown = points[[tree.source, target, *path]]
-        centre, half = (shown.max(0) + shown.min(0)) / 2, np.ptp(shown, axis=0) / 2 + 6
+        centre = (shown.max(0) + shown.min(0)) / 2
+        half = np.ptp(shown, axis=0) / 2 + 6
         half = np.maximum(half, half[::-1] * (1.5, 1 / 1.5))
         axes.set(xlim=centre[0] + half[0] * np.array([-1, 1]))
         axes.set(ylim=centre[1] + half[1] * np.array([-1, 1]))
@@ -319,7 +329,8 @@ def _path_map(study: Study, tree: SnapshotTree, *cities: str) -> PaperFigure:
 
 
 def _observer(study: Study, city: str, at: Instant) -> PaperFigure:
-    site, satellites = study.site_of(city), study.sky.n_satellites
+    site = study.site_of(city)
+    satellites = study.sky.n_satellites
     positions = study.fixed_positions_km(at)
     up = zenith([study.sky.stations[site - satellites]])[0]
     east = np.cross((0, 0, 1), up) / np.hypot(*up[:2])

@@ -64,9 +64,11 @@ class RoundTrips:
 def read_measurements(path: Path, series: str | None = None) -> RoundTrips:
     """`series` names one of a file's probes, targets or hops. Raises "bad-measurements"."""
     with reading("bad-measurements", path):
-        text, notes = read_user_text(path).lstrip(), Counter[str]()
+        text = read_user_text(path).lstrip()
+        notes = Counter[str]()
         if "icmp_seq=" in text[:10_000] and not text.startswith("{"):
-            name, probes = "ping", _ping(text, notes)
+            name = "ping"
+            probes = _ping(text, notes)
         elif text.startswith(("{", "[")):
             name, probes = _json(text, notes)
         else:
@@ -105,10 +107,12 @@ def _ping(text: str, notes: Counter[str]) -> Iterable[Probe]:
     for line_number, line in enumerate(text.splitlines(), start=1):
         if line.startswith("PING "):  # of the next of several joined files
             yield from _with_losses(replies)
-            replies, number = {}, None
+            replies = {}
+            number = None
         if found := _REPLY.match(line):
             with reading("bad-measurements", f"line {line_number}"):
-                rtt_ms, answered_at = parse_number(found[3], "the time"), parse_instant(found[1])
+                rtt_ms = parse_number(found[3], "the time")
+                answered_at = parse_instant(found[1])
             ahead = (int(found[2]) - (number or 0) + _SEQUENCE // 2) % _SEQUENCE - _SEQUENCE // 2
             number = int(found[2]) if number is None else number + ahead
             if number in replies:
@@ -124,7 +128,8 @@ def _ping(text: str, notes: Counter[str]) -> Iterable[Probe]:
 def _with_losses(replies: Mapping[int, Probe]) -> Iterator[Probe]:
     numbers = sorted(replies)
     for before, after in pairwise(numbers):
-        begin, length = replies[before].sent_at, replies[after].sent_at - replies[before].sent_at
+        begin = replies[before].sent_at
+        length = replies[after].sent_at - replies[before].sent_at
         for lost in range(1, after - before):
             yield _packet(begin + length * lost // (after - before), None)
     yield from replies.values()
@@ -204,7 +209,8 @@ def _atlas(results: Iterable[_AtlasResult], notes: Counter[str]) -> Iterator[Pro
 
 # --- CSV ------------------------------------------------------------------------------------------
 
-_TIME, _RTT = "TIMESTAMP(_START)?", "RTT(_MS)?|PING_AVG|POP_PING_LATENCY"
+_TIME = "TIMESTAMP(_START)?"
+_RTT = "RTT(_MS)?|PING_AVG|POP_PING_LATENCY"
 
 
 def _table(text: str, notes: Counter[str]) -> tuple[str, Iterable[Probe]]:
@@ -212,7 +218,8 @@ def _table(text: str, notes: Counter[str]) -> tuple[str, Iterable[Probe]]:
         rows = read_table(text, lambda header: all(column_like(header, c) for c in (_TIME, _RTT)))
     except InputError:
         raise ValueError(f"{describe(text)}; known are {_FORMATS}") from None
-    name, probes = "LENS", []
+    name = "LENS"
+    probes = []
     for row in rows:
         try:
             cells = cells_of(row)
@@ -232,7 +239,8 @@ def _table(text: str, notes: Counter[str]) -> tuple[str, Iterable[Probe]]:
 
 def _lens_row(cells: Mapping[str, str], rtt: str) -> Probe:
     """In irtt's rows -1 is a loss, and the time is of sending; in ping's it is of the reply."""
-    at, rtt_ms = parse_instant(cells[column_like(cells, _TIME)]), parse_number(rtt, "rtt", -1)
+    at = parse_instant(cells[column_like(cells, _TIME)])
+    rtt_ms = parse_number(rtt, "rtt", -1)
     if rtt_ms <= 0:
         return _packet(at, None)
     return _packet(at if "UPLINK" in cells else at - round(rtt_ms * MILLISECOND), rtt_ms)
@@ -246,10 +254,12 @@ def _wetlinks_row(cells: Mapping[str, str]) -> Probe | None:
         is_known = cells.get(column, "").lower() not in ("", "nan") and column
         return parse_number(cells[column], column.lower(), -1, most) if is_known else math.nan
 
-    mean_ms, loss = number(_RTT), number("(PING_)?PACKET_LOSS|PING_DROP", 100) / 100
+    mean_ms = number(_RTT)
+    loss = number("(PING_)?PACKET_LOSS|PING_DROP", 100) / 100
     if not (mean_ms > 0 or loss == 1):
         return None
-    at, best_ms = parse_instant(cells[column_like(cells, _TIME)]), number("PING_BEST")
+    at = parse_instant(cells[column_like(cells, _TIME)])
+    best_ms = number("PING_BEST")
     target = cells.get("TARGET") or cells.get("PING_TARGET")
     series = "@".join(filter(None, (cells.get("SITE_NAME"), target, cells.get("HOP"))))
     if loss == 1:

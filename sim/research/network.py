@@ -55,16 +55,22 @@ class Network:
 def network_at(study: Study, at: Instant, rain: Rain | None = None) -> Network:
     """The open links of the plan with its rates, less what rain takes of ground links."""
     plan = study.plan
-    rows, ground = plan.open_rows(at), np.array(plan.kinds) == "ground"
-    a, b = plan.a[rows].astype(np.int64), plan.b[rows].astype(np.int64)
+    rows = plan.open_rows(at)
+    ground = np.array(plan.kinds) == "ground"
+    a = plan.a[rows].astype(np.int64)
+    b = plan.b[rows].astype(np.int64)
     capacity = plan.rate_bps[rows]
     if rain is not None:
         wet = ground[a] | ground[b]
         capacity[wet] *= rain_shares(study, rain, a[wet], b[wet], np.full(wet.sum(), at))
     is_up = capacity > 0
-    a, b, capacity = a[is_up], b[is_up], capacity[is_up]
-    tail, head = np.concatenate([a, b]), np.concatenate([b, a])
-    order, delay_ns = np.lexsort((head, tail)), _light_times_ns(plan, a, b, at)
+    a = a[is_up]
+    b = b[is_up]
+    capacity = capacity[is_up]
+    tail = np.concatenate([a, b])
+    head = np.concatenate([b, a])
+    order = np.lexsort((head, tail))
+    delay_ns = _light_times_ns(plan, a, b, at)
     both_ways = np.tile(delay_ns, 2)[order], np.tile(capacity, 2)[order]
     return Network(tail[order], head[order], *both_ways, ground)
 
@@ -83,9 +89,11 @@ def rain_shares(
     study: Study, rain: Rain, a: IntArray, b: IntArray, instants: IntArray
 ) -> FloatArray:
     """The part of its rate that each ground link between sites a and b keeps at its instant."""
-    stations, trajectory = study.sky.stations, study.plan.trajectory
+    stations = study.sky.stations
+    trajectory = study.plan.trajectory
     assert trajectory is not None
-    site, satellite = np.maximum(a, b), np.minimum(a, b)
+    site = np.maximum(a, b)
+    satellite = np.minimum(a, b)
     number = site - study.sky.n_satellites
     here = trajectory.site_positions_km(site, instants)
     sight = trajectory.site_positions_km(satellite, instants) - here
@@ -117,7 +125,8 @@ def candidate_paths(network: Network, sources: IntArray, targets: IntArray, coun
     search = _DisjointSearch(network.snapshot())
     pairs = list(zip(sources.tolist(), targets.tolist(), strict=True))
     found = {ends: search.paths(*ends, count) for ends in sorted({_sorted(*p) for p in pairs})}
-    numbers, paths = [], []
+    numbers = []
+    paths = []
     for number, (source, target) in enumerate(pairs):
         for sites in found[_sorted(source, target)]:
             numbers.append(number)
@@ -130,7 +139,8 @@ def paths_by_rule(
 ) -> PathSet:
     """For each pair the path of the user's routing rule, if all its links are in the network."""
     arcs = set(zip(network.tail.tolist(), network.head.tolist(), strict=True))
-    numbers, paths = [], []
+    numbers = []
+    paths = []
     for number, ends in enumerate(zip(sources.tolist(), targets.tolist(), strict=True)):
         hops, why, _ = rule.follow(ends, at)
         sites = [ends[0], *(hop.node for hop in hops)]
@@ -170,7 +180,8 @@ class _DisjointSearch:
         snapshot = self._snapshot
         if self._tree is None or self._tree[0] != source:
             self._tree = source, bucket_search(snapshot, source)
-        labels, paths = self._tree[1], list[list[int]]()
+        labels = self._tree[1]
+        paths = list[list[int]]()
         taken: list[tuple[int, int]] = []
         while (path := _path_to(labels, source, target)) and path not in paths:
             paths.append(path)
@@ -179,18 +190,21 @@ class _DisjointSearch:
             first = int(snapshot.ground[source] and self._links[source] <= len(paths))
             last = len(path) - int(snapshot.ground[target] and self._links[target] <= len(paths))
             for a, b in zip(path[first:last], path[first + 1 : last], strict=False):
-                snapshot.peer[self._arc[a, b]], snapshot.peer[self._arc[b, a]] = a, b
+                snapshot.peer[self._arc[a, b]] = a
+                snapshot.peer[self._arc[b, a]] = b
                 taken.append((a, b))
             labels = bucket_search(snapshot, source)
         for a, b in taken:
-            snapshot.peer[self._arc[a, b]], snapshot.peer[self._arc[b, a]] = b, a
+            snapshot.peer[self._arc[a, b]] = b
+            snapshot.peer[self._arc[b, a]] = a
         return paths
 
 
 def _path_to(labels: Labels, source: int, target: int) -> list[int]:
     if labels.key[target] == FAR:
         return []
-    before, sites = labels.before.item, [target]
+    before = labels.before.item
+    sites = [target]
     while sites[-1] != source:
         sites.append(before(sites[-1]))
     return sites[::-1]

@@ -73,12 +73,14 @@ def trace_path(
     study: Study, model: PathModel, step: Duration, advance: Advance = ignore_progress
 ) -> tuple[PathTrace, Timeline]:
     """Between the first two places of a study. Raises InputError "no-route" or "bad-step"."""
-    steps, (source, target) = study.instants(step, STEPS_MAX), study.places[:2]
+    steps = study.instants(step, STEPS_MAX)
+    (source, target) = study.places[:2]
     ends = study.plan.index_of(source), study.plan.index_of(target)
     if ends[0] == ends[1] or len(steps) < 2:
         raise InputError("usage", "a trace needs two different ends, and two steps or more")
     timeline = _timeline(study, ends, steps, advance)
-    samples, rate_bps = samples_of(timeline, step), np.zeros(len(steps))
+    samples = samples_of(timeline, step)
+    rate_bps = np.zeros(len(steps))
     for interval in timeline.intervals:
         rows = slice(*np.searchsorted(samples.instants, (interval.begin, interval.finish)))
         if interval.path and rows.start < rows.stop:
@@ -107,7 +109,9 @@ def _timeline(study: Study, ends: tuple[int, int], steps: range, advance: Advanc
 def _rates_bps(
     study: Study, model: PathModel, interval: PathInterval, instants: IntArray
 ) -> FloatArray:
-    plan, path, rates = study.plan, interval.path, np.full(instants.size, model.rate_bps)
+    plan = study.plan
+    path = interval.path
+    rates = np.full(instants.size, model.rate_bps)
     for a, b in pairwise(path):
         contact = next(each for each in plan.contacts_between(a, b) if each.finish > interval.begin)
         rate_bps = np.full(instants.size, min(contact.rate_bps, model.rate_bps))
@@ -121,10 +125,13 @@ def _rates_bps(
 def _turning(timeline: Timeline, step: Duration, switch_ns: Duration) -> FloatArray:
     """The share of each step in which an end turns."""
     edges = np.arange(timeline.start, timeline.end + step, step, dtype=np.int64)
-    shares, satellites, until = np.zeros(edges.size - 1), None, timeline.start
+    shares = np.zeros(edges.size - 1)
+    satellites = None
+    until = timeline.start
     for interval in (each for each in timeline.intervals if each.path):
         if satellites not in (None, (interval.path[1], interval.path[-2])):
-            begin, until = max(until, interval.begin), interval.begin + switch_ns
+            begin = max(until, interval.begin)
+            until = interval.begin + switch_ns
             shares += np.diff(np.clip(edges, begin, until)).astype(np.float64) / step
         satellites = interval.path[1], interval.path[-2]
     return np.minimum(shares, 1)
@@ -133,7 +140,8 @@ def _turning(timeline: Timeline, step: Duration, switch_ns: Duration) -> FloatAr
 def trace_findings(trace: PathTrace, timeline: Timeline) -> Findings:
     """The trace as a table, in figures and in short."""
     rtt_ms = trace.rtt_ms(np.arange(0, trace.length_ns, trace.step_ns))
-    names, rate_mbps = timeline.plan.names, np.where(trace.loss < 1, trace.rate_mbps, 0)
+    names = timeline.plan.names
+    rate_mbps = np.where(trace.loss < 1, trace.rate_mbps, 0)
     summary = {
         "from": names[timeline.source],
         "to": names[timeline.target],
@@ -146,7 +154,8 @@ def trace_findings(trace: PathTrace, timeline: Timeline) -> Findings:
         "rate_max_mbps": float(trace.rate_mbps.max()),
         "loss": float(trace.loss.mean()),
     }
-    rtt, rate = {"": (trace.time_s, rtt_ms)}, {"": (trace.time_s, rate_mbps)}
+    rtt = {"": (trace.time_s, rtt_ms)}
+    rate = {"": (trace.time_s, rate_mbps)}
     figures = {
         "rtt": PaperFigure(lambda axes: draw_series(axes, rtt, "Round trip (ms)")),
         "rate": PaperFigure(lambda axes: draw_series(axes, rate, "Rate (Mb/s)")),

@@ -75,8 +75,10 @@ class Rain:
 
     def fade_db(self, link: SlantPath, rate_mm_h: Any, frequency_ghz: float) -> FloatArray:
         """Section 2.2.1.1 of P.618-13, whose steps are numbered here."""
-        latitude, elevation = np.abs(link.latitude_deg), np.maximum(link.elevation_deg, 0.01)
-        sin, cos = np.sin(np.radians(elevation)), np.cos(np.radians(elevation))
+        latitude = np.abs(link.latitude_deg)
+        elevation = np.maximum(link.elevation_deg, 0.01)
+        sin = np.sin(np.radians(elevation))
+        cos = np.cos(np.radians(elevation))
         top_km = rain_height_km(link.latitude_deg) if self.height_km is None else self.height_km
         is_wet = (top_km > link.altitude_km) & (np.asarray(rate_mm_h) > 0)
         depth_km = np.where(is_wet, top_km - link.altitude_km, 1.0)
@@ -113,7 +115,8 @@ class SlantPath(NamedTuple):
 
 def rain_height_km(latitude_deg: Any) -> FloatArray:
     """The height of the 0 °C isotherm by P.839-2, which needs no map."""
-    north, south = 5 - 0.075 * (latitude_deg - 23), 5 + 0.1 * (latitude_deg + 21)
+    north = 5 - 0.075 * (latitude_deg - 23)
+    south = 5 + 0.1 * (latitude_deg + 21)
     return np.asarray(np.clip(np.minimum(north, south), 0, 5))
 
 
@@ -178,8 +181,10 @@ def specific_attenuation_db_km(
     rate_mm_h: Any, frequency_ghz: float, elevation_deg: Any, tilt_deg: float
 ) -> FloatArray:
     """k R^alpha, by equations 1 to 5 of P.838-3."""
-    k_h, k_v = 10 ** _LOG_K_HORIZONTAL.at(frequency_ghz), 10 ** _LOG_K_VERTICAL.at(frequency_ghz)
-    h, v = k_h * _ALPHA_HORIZONTAL.at(frequency_ghz), k_v * _ALPHA_VERTICAL.at(frequency_ghz)
+    k_h = 10 ** _LOG_K_HORIZONTAL.at(frequency_ghz)
+    k_v = 10 ** _LOG_K_VERTICAL.at(frequency_ghz)
+    h = k_h * _ALPHA_HORIZONTAL.at(frequency_ghz)
+    v = k_v * _ALPHA_VERTICAL.at(frequency_ghz)
     lean = np.cos(np.radians(elevation_deg)) ** 2 * np.cos(np.radians(2 * tilt_deg))
     k = (k_h + k_v + (k_h - k_v) * lean) / 2
     return np.asarray(k * rate_mm_h ** ((h + v + (h - v) * lean) / (2 * k)))

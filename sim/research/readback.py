@@ -34,7 +34,8 @@ def read_back(study: Study, trace: PathTrace, advance: Advance = ignore_progress
 
     That link has the delays and the outages of the trace.
     """
-    names, span = study.places[:2], (study.start - WARM_UP_NS, study.end + ANSWER_NS)
+    names = study.places[:2]
+    span = (study.start - WARM_UP_NS, study.end + ANSWER_NS)
     every = max(1, trace.loss.size // PINGS) * trace.step_ns
     after_ns = np.arange(0, trace.length_ns, every)
     flow = PacketFlow(

@@ -28,7 +28,8 @@ NONE = -1
 
 LIGHT_KM_MS = SPEED_OF_LIGHT_KM_S / 1e3
 
-_LOWEST_KM, _TILT_DEG = 6_355.0, 0.2
+_LOWEST_KM = 6_355.0
+_TILT_DEG = 0.2
 """No terminal is nearer to the Earth's centre, and no zenith further off the line from there."""
 
 _TILES_ACROSS = 12
@@ -95,14 +96,17 @@ class TerminalView:
     @cached_property
     def remaining_s(self) -> FloatArray:
         """Until the satellite sets, if it goes on along a great circle and the terminal rests."""
-        sky, here = self._sky, self._now.position_km[self.terminals]
-        begin, finish = sky.begin_km[self.satellites], sky.finish_km[self.satellites]
+        sky = self._sky
+        here = self._now.position_km[self.terminals]
+        begin = sky.begin_km[self.satellites]
+        finish = sky.finish_km[self.satellites]
         radius = np.linalg.norm(begin, axis=1, keepdims=True)
         ahead = finish - begin * (finish * begin).sum(axis=1, keepdims=True) / radius**2
         moved = np.linalg.norm(ahead, axis=1, keepdims=True)
         rad_s = np.arctan2(moved[:, 0], (finish * begin / radius).sum(axis=1)) / sky.length_s
         ground = np.linalg.norm(here, axis=1, keepdims=True)
-        x, y = (here / ground) @ (begin / radius).T, (here / ground) @ (ahead / moved).T
+        x = (here / ground) @ (begin / radius).T
+        y = (here / ground) @ (ahead / moved).T
         reach = _reach_rad(ground, radius.T, sky.min_elevation_deg)
         beyond = np.arccos(np.minimum(np.cos(reach) / np.hypot(x, y), 1))
         return np.asarray((np.arctan2(y, x) + beyond) / rad_s)
@@ -196,7 +200,8 @@ class _Tiles:
 
     def with_satellites(self, sky: SlotSky) -> Iterator[tuple[slice, IntArray]]:
         """Parts of `rows`, each with the satellites that have a gateway and may be in its view."""
-        up, firsts = self._up, self._firsts
+        up = self._up
+        firsts = self._firsts
         counts = np.diff(firsts, append=self.rows.size)
         centres = np.minimum.reduceat(up, firsts) + np.maximum.reduceat(up, firsts)
         centres /= np.linalg.norm(centres, axis=1, keepdims=True)
@@ -209,7 +214,8 @@ class _Tiles:
         circles = np.array([*sky.begin_km[served].T / radius_km, -np.cos(reach), np.sin(reach)])
         tiles = np.column_stack([centres, cos, np.sqrt(np.maximum(1 - cos**2, 0))])
         for first, count, margin in zip(firsts, counts, _products(tiles, circles), strict=True):
-            near, end = served[margin >= 0], first + count
+            near = served[margin >= 0]
+            end = first + count
             for begin in range(first, end if near.size else first, _ROWS_MAX):
                 yield slice(begin, min(begin + _ROWS_MAX, end)), near
 
@@ -235,7 +241,8 @@ class _SightLines:
     """
 
     def __init__(self, terminals: IntArray, where: Whereabouts, s: FloatArray) -> None:
-        u, p = _take(where.up, terminals), _take(where.position_km, terminals)
+        u = _take(where.up, terminals)
+        p = _take(where.position_km, terminals)
         self._range_rows = np.vstack([p.T, _dots(p, p), np.ones(len(p))]).T
         self._height_rows = np.vstack([u.T, _dots(u, p)]).T
         self._range_columns = np.vstack([-2 * s.T, np.ones(len(s)), _dots(s, s)])

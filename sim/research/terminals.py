@@ -90,7 +90,8 @@ def study_terminals(
     advance: Advance = ignore_progress,
 ) -> Findings:
     """The first `followed` terminals have rows. Raises "study-too-large", and as `slots_of`."""
-    followed, slots = min(followed, fleet.size), len(slot_edges(study, model.slot_ns)) - 1
+    followed = min(followed, fleet.size)
+    slots = len(slot_edges(study, model.slot_ns)) - 1
     if followed * slots > FOLLOWED_ROWS_MAX:
         message = f"followed terminals times slots are {followed * slots:,}"
         raise InputError(
@@ -105,7 +106,9 @@ def study_terminals(
 
 class _Tally:
     def __init__(self, study: Study, fleet: Fleet, usage: Usage, followed: int) -> None:
-        self._study, self._fleet, self._usage = study, fleet, usage
+        self._study = study
+        self._fleet = fleet
+        self._usage = usage
         self._sites = np.array([*study.sky.names, ""], dtype=object)  # NONE is the last
         self._followed = np.array([fleet.name_of(n) for n in range(followed)], dtype=object)
         self._histograms = {name: Histogram() for name in MEASURES}
@@ -113,7 +116,8 @@ class _Tally:
         self._served_ns = self._handovers = 0
 
     def add(self, state: SlotState) -> None:
-        served, handovers = np.flatnonzero(state.satellite != NONE), state.handovers
+        served = np.flatnonzero(state.satellite != NONE)
+        handovers = state.handovers
         self._served_ns += served.size * (state.finish - state.begin)
         self._handovers += handovers.terminal.size
         lost = handovers.lost_ms / 1e3 * self._usage.terminal_bps / PACKET_BITS
@@ -162,10 +166,13 @@ class _Tally:
 
     def _gateways(self, state: SlotState, terminals: IntArray) -> tuple[FloatArray, Columns]:
         """The load of each feeder link in use in percent, and the rows of gateways in use."""
-        network, in_use, rate_bps = state.network, terminals > 0, self._usage.terminal_bps
+        network = state.network
+        in_use = terminals > 0
+        rate_bps = self._usage.terminal_bps
         by_arc = np.bincount(state.feeder[in_use], terminals[in_use], network.tail.size)
         by_site = np.bincount(network.tail, by_arc).astype(np.int64)
-        arcs, sites = np.flatnonzero(by_arc), np.flatnonzero(by_site)
+        arcs = np.flatnonzero(by_arc)
+        sites = np.flatnonzero(by_site)
         rows = {
             "gateway": self._sites[sites],
             "terminals": by_site[sites],
@@ -174,7 +181,8 @@ class _Tally:
         return 100 * by_arc[arcs] * rate_bps / network.capacity_bps[arcs], rows
 
     def _rows_of_followed(self, state: SlotState, lost: FloatArray) -> dict[str, Columns]:
-        rows, handovers = slice(self._followed.size), state.handovers
+        rows = slice(self._followed.size)
+        handovers = state.handovers
         own = slice(int(np.searchsorted(handovers.terminal, self._followed.size)))
         x, y, z = state.where.up[rows].T
         terminals = {

@@ -40,7 +40,8 @@ class Vehicle(NamedTuple):
     altitude_km: float
 
 
-FLIGHT, SHIP = Vehicle(900.0, 11.0), Vehicle(37.0, 0.0)
+FLIGHT = Vehicle(900.0, 11.0)
+SHIP = Vehicle(37.0, 0.0)
 """An airliner at cruise, and a ship at 20 knots."""
 
 
@@ -56,7 +57,8 @@ class Track:
     def at(self, at: Instant) -> tuple[FloatArray, float]:
         """Its direction and altitude."""
         after = int(np.searchsorted(self.instants, at, side="right"))
-        a, b = max(after - 1, 0), min(after, self.instants.size - 1)
+        a = max(after - 1, 0)
+        b = min(after, self.instants.size - 1)
         share = (at - self.instants[a]) / (self.instants[b] - self.instants[a]) if a < b else 0.0
         altitude_km = self.altitude_km[a] + share * (self.altitude_km[b] - self.altitude_km[a])
         heading, angle = _heading(self.up[a], self.up[b])
@@ -77,7 +79,8 @@ def _along(origin: FloatArray, heading: FloatArray, angle: FloatArray) -> FloatA
 
 def track_through(places: Sequence[GroundStation], vehicle: Vehicle, start: Instant) -> Track:
     """From the first place through all others. Raises InputError "bad-track"."""
-    name, up = "-".join(place.name for place in places), zenith(places)
+    name = "-".join(place.name for place in places)
+    up = zenith(places)
     angles = _heading(up[:-1], up[1:])[1][:, 0]
     if len(places) < 2 or not ((angles > 1e-9) & (angles < np.pi - 1e-6)).all():
         message = "give two places or more, none the same as or opposite to the one before"
@@ -95,7 +98,8 @@ def resting_at(place: GroundStation) -> Track:
 # --- files ----------------------------------------------------------------------------------------
 
 _TIME = r"(DATE_?)?TIME(STAMP)?(_UTC)?|UTC"
-_LATITUDE, _LONGITUDE = r"LAT(ITUDE)?(_DEG\w*)?", r"(LON(G|GITUDE)?|LNG)(_DEG\w*)?"
+_LATITUDE = r"LAT(ITUDE)?(_DEG\w*)?"
+_LONGITUDE = r"(LON(G|GITUDE)?|LNG)(_DEG\w*)?"
 _ALTITUDE = r"(ALT(ITUDE)?|ELE(VATION)?|HEIGHT)(_\w+)?"
 _THOUSANDS = re.compile(r"[1-9]\d?\.\d{3}")
 """As 11.000 is, unless other numbers of its row have so many decimals too."""
@@ -208,7 +212,8 @@ class Fleet:
     def at(self, at: Instant) -> Whereabouts:
         up = np.empty((self.size, 3), order="F")
         up[len(self.tracks) :] = self.homes
-        altitude_km, flying = np.zeros(self.size), slice(self.size - len(self.headings), None)
+        altitude_km = np.zeros(self.size)
+        flying = slice(self.size - len(self.headings), None)
         for row, track in enumerate(self.tracks):
             up[row], altitude_km[row] = track.at(at)
         angle = FLIGHT.speed_km_h * (at - self.start) / HOUR / EARTH_MEAN_RADIUS_KM
@@ -227,7 +232,8 @@ def fleet_of(tracks: Sequence[Track], fixed: int, flying: int, start: Instant, s
     """
     if not 1 <= (size := len(tracks) + fixed + flying) <= TERMINALS_MAX:
         raise InputError("bad-count", f"a study has 1 to {TERMINALS_MAX:,} terminals, not {size:,}")
-    cities, generator = largest_cities(CITIES_MAX), np.random.default_rng(seed)
+    cities = largest_cities(CITIES_MAX)
+    generator = np.random.default_rng(seed)
     people = np.array([city.population for city in cities], dtype=np.float64)
     centres = zenith([city.station for city in cities])
 
@@ -236,7 +242,8 @@ def fleet_of(tracks: Sequence[Track], fixed: int, flying: int, start: Instant, s
         up += generator.normal(0, SPREAD_KM / EARTH_MEAN_RADIUS_KM, up.shape)
         return np.asarray(up / np.linalg.norm(up, axis=1, keepdims=True))
 
-    homes, origins = scattered(fixed), scattered(flying)
+    homes = scattered(fixed)
+    origins = scattered(flying)
     headings, angles = _heading(origins, scattered(flying))
     flown = angles * generator.random(angles.shape)
     airborne = _along(origins, headings, flown)

@@ -88,9 +88,11 @@ def share_at(study: Study, model: TrafficModel, at: Instant) -> Shares:
     """Raises InputError "bad-count" or "study-too-large", NotFound "unknown-site"."""
     if not 1 <= model.paths <= PATHS_MAX:
         raise InputError("bad-count", f"a pair has 1 to {PATHS_MAX} paths, not {model.paths}")
-    demand, network = model.demand(at), network_at(study, at, model.rain)
+    demand = model.demand(at)
+    network = network_at(study, at, model.rain)
     sites = np.array([study.site_of(name) for name in demand.names], dtype=np.int64)
-    sources, targets = sites[demand.source], sites[demand.target]
+    sources = sites[demand.source]
+    targets = sites[demand.target]
     if (same := np.flatnonzero(sources == targets)).size:
         a, b = (demand.names[end[same[0]]] for end in (demand.source, demand.target))
         raise InputError("bad-demand", f"{a} sends to {b}, and both are one site of this sky")
@@ -117,8 +119,11 @@ def study_traffic(
     if (rows := model.demand(instants[0]).source.size * len(instants)) > PAIR_ROWS_MAX:
         message = f"pairs times instants are {rows:,}, at most {PAIR_ROWS_MAX:,}"
         raise InputError("study-too-large", f"{message}: give fewer --pairs, or a longer --step")
-    names, first = np.array(study.plan.names, dtype=object), share_at(study, model, instants[0])
-    pairs, links, totals = [], [], []
+    names = np.array(study.plan.names, dtype=object)
+    first = share_at(study, model, instants[0])
+    pairs = []
+    links = []
+    totals = []
     for number, at in enumerate(instants, start=1):
         shares = first if at == first.at else share_at(study, model, at)
         when = {"after_s": (at - study.start) / SECOND}
@@ -136,7 +141,8 @@ def study_traffic(
 
 
 def _pairs(shares: Shares, names: Any) -> Columns:
-    paths, count = shares.paths, shares.sources.size
+    paths = shares.paths
+    count = shares.sources.size
     rtt_ms = np.full(count, np.nan)
     np.fmin.at(rtt_ms, paths.pair, 2 * (paths.arcs @ shares.network.delay_ns) / MILLISECOND)
     return {
@@ -151,7 +157,8 @@ def _pairs(shares: Shares, names: Any) -> Columns:
 
 
 def _links(shares: Shares, names: Any) -> Columns:
-    network, load = shares.network, shares.load_bps
+    network = shares.network
+    load = shares.load_bps
     used = np.flatnonzero(load)
     return {
         "from": names[network.tail[used]],
@@ -164,7 +171,8 @@ def _links(shares: Shares, names: Any) -> Columns:
 
 
 def _totals(shares: Shares) -> dict[str, float]:
-    network, wanted = shares.network, shares.demand.rate_bps
+    network = shares.network
+    wanted = shares.demand.rate_bps
     full = shares.load_bps >= FULL * network.capacity_bps
     return {
         "demand_gbps": float(wanted.sum()) / GBPS,
@@ -180,9 +188,11 @@ def _totals(shares: Shares) -> dict[str, float]:
 
 def _fullest(shares: Shares, names: Any, count: int = 5) -> list[dict[str, Any]]:
     """The full links on whose paths most demand is left unmet."""
-    network, pair = shares.network, shares.paths.pair
+    network = shares.network
+    pair = shares.paths.pair
     unmet = (shares.demand.rate_bps - shares.fair_bps)[pair] / np.bincount(pair)[pair]
-    behind, paths = shares.paths.arcs.T @ unmet, shares.paths.arcs.sum(axis=0)
+    behind = shares.paths.arcs.T @ unmet
+    paths = shares.paths.arcs.sum(axis=0)
     full = np.flatnonzero(shares.load_bps >= FULL * network.capacity_bps)
     return [
         {
@@ -218,7 +228,8 @@ def _throughput_figure(instants: Columns) -> PaperFigure:
 
 
 def _map_figure(shares: Shares, points: FloatArray) -> PaperFigure:
-    network, used = shares.network, 100 * shares.load_bps / shares.network.capacity_bps
+    network = shares.network
+    used = 100 * shares.load_bps / shares.network.capacity_bps
     arcs = np.argsort(used, kind="stable")[np.count_nonzero(used == 0) :]  # the fullest on top
 
     def paint(axes: Axes) -> None:

@@ -123,7 +123,8 @@ def _predicted_by_slot(
 
 def _parts(slots: Columns) -> dict[str, Any]:
     """Means over slots, so that the parts add up."""
-    floor, predicted = slots["floor_ms"], slots["predicted_ms"]
+    floor = slots["floor_ms"]
+    predicted = slots["predicted_ms"]
     follows = np.diff(slots["after_s"]) <= STARLINK_SLOT_NS / SECOND
     return {
         "space_ms": _mean(predicted - slots["fibre_ms"]),
@@ -142,7 +143,8 @@ def _parts(slots: Columns) -> dict[str, Any]:
 
 def _by_phase(measured: RoundTrips, above_floor_ms: FloatArray) -> Columns:
     """By the time since second 0, 15, 30 or 45 of the minute; empty for too few probes."""
-    count, phase = STARLINK_SLOT_NS // PHASE_NS, measured.sent_at % STARLINK_SLOT_NS // PHASE_NS
+    count = STARLINK_SLOT_NS // PHASE_NS
+    phase = measured.sent_at % STARLINK_SLOT_NS // PHASE_NS
     if np.bincount(phase, minlength=count).min() < PHASE_PROBES_MIN:
         return {}
     return {
@@ -158,7 +160,8 @@ def _peak(phases: Columns, column: str, least: float) -> dict[str, float] | None
     if not known.any():
         return None
     values = phases[column][known]
-    usual, worst = float(np.median(values)), int(values.argmax())
+    usual = float(np.median(values))
+    worst = int(values.argmax())
     if values[worst] - usual <= max(least, 6 * float(np.median(np.abs(values - usual)))):
         return None
     second = float(phases["second"][known][worst])

@@ -50,8 +50,10 @@ def drawn_pairs(rng: Random, stations: Sequence[str], count: int, where: str) ->
 
 def drawn_plane(topology: Topology, seed: int, where: str) -> tuple[str, ...]:
     """The nodes of one plane, of all planes that have any. Raises ScenarioError without planes."""
-    sky, running = topology.sky, frozenset(topology.names)
-    planes, first = [], 0
+    sky = topology.sky
+    running = frozenset(topology.names)
+    planes = []
+    first = 0
     for shell in sky.shells if sky else ():
         for _ in range(shell.planes):
             names = sky.names[first : first + shell.slots] if sky else ()

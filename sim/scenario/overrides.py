@@ -84,7 +84,9 @@ def _value(text: str) -> Any:
 
 def _split(values: str) -> Iterator[str]:
     """Split at commas that are not inside a list, a table or quotes."""
-    depth, quote, part = 0, "", ""
+    depth = 0
+    quote = ""
+    part = ""
     for letter in values:
         if quote:
             quote = "" if letter == quote else quote

@@ -114,7 +114,8 @@ def unsent_warnings(scenario: Scenario) -> Iterator[str]:
 
 def _instants(flow: PacketFlow | LetterFlow, scenario: Scenario) -> Iterator[Instant]:
     """When the packets or letters of a flow are sent, up to the scenario's end."""
-    first, end = scenario.start + parse_duration(flow.at), scenario.end
+    first = scenario.start + parse_duration(flow.at)
+    end = scenario.end
     for number in range(flow.count):
         at = first + round(number * SECOND / flow.rate_hz)
         if at >= end:

@@ -117,14 +117,16 @@ def _check_size(scenario: Scenario, nodes: int) -> None:
 
 def _topology_of_members(scenario: Scenario) -> Topology:
     """Named nodes without orbits, joined by given contacts and cables. All count as satellites."""
-    names, start = scenario.members, scenario.start
+    names = scenario.members
+    start = scenario.start
     if len(set(names)) < len(names):
         raise ScenarioError("two members have the same name", "members")
     index = {name: site for site, name in enumerate(names)}
     rows = []
     for number, window in enumerate(scenario.contacts):
         a, b = (_member(n, index, f"contacts[{number}].between") for n in window.between)
-        begin, finish = parse_duration(window.begin), parse_duration(window.finish)
+        begin = parse_duration(window.begin)
+        finish = parse_duration(window.finish)
         if not begin < finish or a == b:
             raise ScenarioError(
                 "a contact joins two members and ends after it begins", f"contacts[{number}]"
@@ -138,7 +140,8 @@ def _topology_of_members(scenario: Scenario) -> Topology:
     kinds: tuple[Kind, ...] = tuple("satellite" for _ in names)
     plan = None
     if rows:
-        light, window_ns = parse_duration(scenario.contact_light), scenario.end + PLAN_MARGIN_NS
+        light = parse_duration(scenario.contact_light)
+        window_ns = scenario.end + PLAN_MARGIN_NS
         plan = plan_from_contacts(kinds, rows, light, (start, window_ns), names)
     return Topology(names, kinds, plan, cables=tuple(cables))
 
@@ -173,7 +176,8 @@ def _sky(scenario: Scenario, folder: Path) -> LoadedSky:
             return LoadedSky(sky_from_preset(scenario.constellation, stations))
         if (path := folder / scenario.catalog).is_dir():
             raise ScenarioError(f"{path} is a folder: pack it as one zip file", "catalog")
-        rules, select = scenario.link.rules or SKY_RULES, partial(_subset, scenario.subset)
+        rules = scenario.link.rules or SKY_RULES
+        select = partial(_subset, scenario.subset)
         return sky_from_documents(read_sky_documents([path]), stations, rules, select)
     except ScenarioError:
         raise

@@ -63,7 +63,8 @@ def difference_interval(
         return ConfidenceInterval(0), False
     if sorted(ours) == sorted(theirs):
         return median_interval([theirs[seed] - ours[seed] for seed in sorted(ours)]), True
-    a, b = np.array(list(ours.values())), np.array(list(theirs.values()))
+    a = np.array(list(ours.values()))
+    b = np.array(list(theirs.values()))
     median = float(np.median(b) - np.median(a))
     n = min(a.size, b.size)
     if n < 2:

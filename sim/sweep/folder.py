@@ -33,7 +33,9 @@ from sim.report.run_folder import (
 from sim.scenario.schema import Scenario
 from sim.sweep.trial import Axis, Trial
 
-PLAN, LOCK, SET_ASIDE = "sweep.json", "sweep.lock", ".set-aside"
+PLAN = "sweep.json"
+LOCK = "sweep.lock"
+SET_ASIDE = ".set-aside"
 
 _DRAFT = re.compile(r"\.(?P<name>seed-\d+)\.(part|old)-\w+")
 _JOB_OUTPUT = re.compile(r".*\.(out|err|log|[oe]\d+([.-]\d+)?)")
@@ -111,7 +113,8 @@ def run_folders(folder: Path) -> Iterator[Path]:
     """Every folder below this one that has a record and is not hidden, in order of names."""
     seen = set()
     for place, folders, files in os.walk(folder, followlinks=True):
-        is_new, is_run = (real := os.path.realpath(place)) not in seen, RESULT_FILE in files
+        is_new = (real := os.path.realpath(place)) not in seen
+        is_run = RESULT_FILE in files
         seen.add(real)
         below = is_new and not is_run
         folders[:] = sorted(name for name in folders if below and not name.startswith("."))
@@ -179,7 +182,8 @@ def clear_drafts(folder: Path) -> None:
     for draft in sorted(folder.glob("[!.]*/.seed-*")):
         if (match := _DRAFT.fullmatch(draft.name)) is None:
             continue
-        place, record = draft.with_name(match["name"]), whole_record(draft)
+        place = draft.with_name(match["name"])
+        record = whole_record(draft)
         if place.exists():
             there = whole_record(place)
             if there is not None and (record is None or record.digest == there.digest):

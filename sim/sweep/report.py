@@ -13,12 +13,14 @@ from sim.sweep.bootstrap import ConfidenceInterval, median_interval
 from sim.sweep.comparison import RunGroup, is_counter
 from sim.sweep.summary import Changes, SavedSweep
 
-PLOTS_MAX, LINES_MAX = 40, 9
+PLOTS_MAX = 40
+LINES_MAX = 9
 
 
 def sweep_report_of(sweep: SavedSweep) -> str:
     """The page as HTML."""
-    plan, records = sweep.plan, sweep.records
+    plan = sweep.plan
+    records = sweep.records
     met = sum(record.met for record in records)
     facts = f"{plan.driver} driver · {len(sweep.groups)} settings · {len(plan.seeds)} seeds"
     runs = f"{met} of {len(records)} runs as expected"
@@ -89,7 +91,10 @@ def _by_value(axes: Axes, sweep: SavedSweep, metric: str) -> None:
 def _line(
     axes: Axes, metric: str, points: Sequence[tuple[float, RunGroup]], colour: str, label: str
 ) -> None:
-    x, y, below, above = [], [], [], []
+    x = []
+    y = []
+    below = []
+    above = []
     for place, group in points:
         values = list(group.values(metric).values())
         axes.plot([place] * len(values), values, ".", color=colour, alpha=0.3, markersize=4)
@@ -146,7 +151,9 @@ def _medians(sweep: SavedSweep) -> str:
 def _interval(interval: ConfidenceInterval) -> str:
     if interval.median is None:
         return "none"
-    median, low, high = format_number(interval.median), interval.low, interval.high
+    median = format_number(interval.median)
+    low = interval.low
+    high = interval.high
     if low is None or high is None or low == high:
         return median
     return f"{median} ({format_number(low)} to {format_number(high)})"

@@ -96,11 +96,13 @@ def run_sweep(sweep: Sweep, workers: Workers, report: ProgressCallback) -> list[
     It may be interrupted at any time and called again, also by many processes at once. Raises
     InputError "folder-in-use" or "folder-unwritable".
     """
-    folder, trials = sweep.folder, sweep.trials
+    folder = sweep.folder
+    trials = sweep.trials
     claim_folder(folder, sweep.plan)
     clear_drafts(folder)
     missing = [trial for trial, record in zip(trials, records_of(sweep), strict=True) if not record]
-    done, failed = len(trials) - len(missing), {}
+    done = len(trials) - len(missing)
+    failed = {}
     report(SweepProgress(done, len(trials)))
     if missing:
         with closing(workers.run(missing, folder)) as ends:
@@ -135,11 +137,13 @@ def sum_up(
     """
     with locked(folder, SUMMARY, wait=True):
         clear_drafts(folder)
-        sweep, written = read_sweep(folder, plan), None
+        sweep = read_sweep(folder, plan)
+        written = None
         while (table := table_of(sweep)) != written:
             summary = summary_of(sweep, failed)
             _write_summaries(folder, sweep, {TABLE: table, SUMMARY: as_json(summary)})
-            sweep, written = read_sweep(folder, plan), table
+            sweep = read_sweep(folder, plan)
+            written = table
     return summary
 
 

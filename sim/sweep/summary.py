@@ -24,7 +24,8 @@ from sim.sweep.comparison import RunGroup, is_counter
 from sim.sweep.folder import FoundRun, SweepPlan, find_runs, read_plan
 from sim.sweep.trial import Axis, is_run_of
 
-TABLE, SUMMARY = "sweep.csv", "summary.json"
+TABLE = "sweep.csv"
+SUMMARY = "summary.json"
 
 Changes = tuple[Override, ...]
 
@@ -123,10 +124,8 @@ def _runs_of(plan: SweepPlan, runs: Iterable[FoundRun]) -> list[FoundRun]:
             return (record.scenario, record.driver) == (plan.scenario, plan.driver)
         if record.changes not in scenarios:
             scenarios[record.changes] = _changed(plan.asked, record)
-        scenario, has_own_files = (
-            scenarios[record.changes],
-            _OWN_FILES & dict(record.changes).keys(),
-        )
+        scenario = scenarios[record.changes]
+        has_own_files = _OWN_FILES & dict(record.changes).keys()
         has_files = bool(has_own_files) or record.files_digest in ("", plan.files_digest)
         is_of_version = record.versions.get("meshd") == plan.version
         return has_files and is_of_version and scenario is not None and is_run_of(scenario, record)
@@ -154,7 +153,8 @@ def _changed(asked: Scenario, record: RunRecord) -> Scenario | None:
 
 def _axes(planned: Sequence[Axis], settings: Iterable[Changes]) -> tuple[Axis, ...]:
     """The paths and values that runs have: in the plan's order if that has all, else sorted."""
-    given, found = dict(planned), dict[str, set[str]]()
+    given = dict(planned)
+    found = dict[str, set[str]]()
     for path, value in (change for changes in settings for change in changes):
         found.setdefault(path, set()).add(value)
     axes = []

@@ -91,7 +91,8 @@ def trials_of(
     """Every combination of values under every seed. Raises ScenarioError."""
     choices = [[(path, value) for value in values] for path, values in axes]
     trials: list[Trial] = []
-    seeds, contents = tuple(dict.fromkeys(seeds)), dict[tuple[str, str], dict[str, bytes]]()
+    seeds = tuple(dict.fromkeys(seeds))
+    contents = dict[tuple[str, str], dict[str, bytes]]()
     for changes in itertools.product(*choices):
         changed = document.with_scenario(with_overrides(document.scenario, changes))
         scenario = changed.scenario
@@ -108,14 +109,18 @@ def trials_of(
 
 def run_trial(trial: Trial) -> TrialResult:
     """Carry out a trial. Whatever it raises is its result: the other trials go on."""
-    began, scenario = time.perf_counter(), trial.document.scenario
+    began = time.perf_counter()
+    scenario = trial.document.scenario
     try:
         with _unpacked(trial) as document:
-            topology, code, message = prepare(document), "", ""
+            topology = prepare(document)
+            code = ""
+            message = ""
             try:
                 outcome = run_experiment(document, trial.driver, trial.seed, setting=topology)
             except ScriptFailed as error:
-                outcome, code = error.outcome, "crashed"
+                outcome = error.outcome
+                code = "crashed"
                 message = error.message.removeprefix(f"{document.folder}/")
         wall_seconds = time.perf_counter() - began
         chart = map_data_of(topology, scenario.start)
@@ -131,7 +136,8 @@ def run_trial(trial: Trial) -> TrialResult:
 @contextmanager
 def _unpacked(trial: Trial) -> Iterator[ScenarioFile]:
     """The scenario with its files as they were when the sweep began, in a folder of their own."""
-    document, scenario = trial.document, trial.document.scenario
+    document = trial.document
+    scenario = trial.document.scenario
     text = document.text or "\n"  # lines are not looked up in a file that may not be here
     if not trial.files:
         yield ScenarioFile(document.path, text, scenario)

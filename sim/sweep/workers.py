@@ -146,7 +146,8 @@ class _Pool:
     """Workers, each with a pipe and one task at most. They end with the block."""
 
     def __init__(self, folder: Path, jobs: int) -> None:
-        self._folder, self._jobs = folder, jobs
+        self._folder = folder
+        self._jobs = jobs
         self._processes: dict[Connection, multiprocessing.process.BaseProcess] = {}
         self.busy: dict[Connection, _Task] = {}
 
@@ -201,7 +202,8 @@ class _Pool:
             try:
                 code, message = pipe.recv()
             except (EOFError, OSError):
-                code, message = "worker-died", self._bury(pipe)
+                code = "worker-died"
+                message = self._bury(pipe)
             yield self.busy.pop(pipe), code, message
 
     def _bury(self, pipe: Connection) -> str:

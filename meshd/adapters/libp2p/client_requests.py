@@ -86,7 +86,8 @@ class ClientRequests:
     """The streams of clients, each answered by a `ClientBackend`."""
 
     def __init__(self, service: ClientBackend, limits: RequestLimits | None = None) -> None:
-        self._service, self._limits = service, limits or RequestLimits()
+        self._service = service
+        self._limits = limits or RequestLimits()
         self._running: Counter[NodeId] = Counter()
         self._puts = 0
         self._answers: dict[str, tuple[Codec[Any], Answer]] = {
@@ -119,7 +120,8 @@ class ClientRequests:
                 request = await exchange.receive()
                 caller = ClientIdentity(peer)
                 if isinstance(request, Permit):
-                    caller, request = ClientIdentity(peer, request.token), await exchange.receive()
+                    caller = ClientIdentity(peer, request.token)
+                    request = await exchange.receive()
                 await answer(exchange, caller, request)
         except StreamLost:
             raise
@@ -183,7 +185,9 @@ class _Exchange:
     """Framed messages in and out of one stream, each within its time."""
 
     def __init__(self, stream: ByteStream, codec: Codec[Any], frame_s: float) -> None:
-        self._stream, self._codec, self._frame_s = stream, codec, frame_s
+        self._stream = stream
+        self._codec = codec
+        self._frame_s = frame_s
         self._decoder = FrameDecoder()
         self._frames: deque[bytes] = deque()
 
@@ -221,7 +225,8 @@ Answer: TypeAlias = Callable[[_Exchange, ClientIdentity, Any], Awaitable[None]]
 
 async def _read_chunks(first: Chunk, exchange: _Exchange) -> AsyncGenerator[bytes, None]:
     """The bytes of a blob that comes in chunks: in order, all but the last of full length."""
-    chunk, offset = first, 0
+    chunk = first
+    offset = 0
     while True:
         expected = (first.cid, first.size, offset, min(CHUNK_BYTES_MAX, first.size - offset))
         if (chunk.cid, chunk.size, chunk.offset, len(chunk.data)) != expected:

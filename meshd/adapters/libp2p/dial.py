@@ -41,7 +41,8 @@ class Libp2pStream:
     """
 
     def __init__(self, stream: Any, connection: Connection) -> None:
-        self._stream, self._muxed = stream, stream.muxed_stream
+        self._stream = stream
+        self._muxed = stream.muxed_stream
         self._connection = connection
 
     async def read(self, count: int) -> bytes:
@@ -193,7 +194,8 @@ def _last_message(causes: list[BaseException]) -> str:
 
 def _causes(error: BaseException) -> Iterator[BaseException]:
     """An exception and all its causes."""
-    pending, seen = [error], {id(error)}
+    pending = [error]
+    seen = {id(error)}
     while pending:
         current = pending.pop()
         yield current

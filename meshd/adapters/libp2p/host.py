@@ -47,7 +47,8 @@ STREAMS_PER_PEER_MAX = 64
 WINDOW_BYTES_MAX = 1 << 20
 """The largest window of a stream."""
 
-FAR_WINDOW_BYTES_MAX, FAR_RTT_S = 8 << 20, 0.02
+FAR_WINDOW_BYTES_MAX = 8 << 20
+FAR_RTT_S = 0.02
 """The same for a link with at least such a round trip. What it gains adds to the bounds below."""
 
 CREDIT_BYTES_MAX = 256 << 10
@@ -126,14 +127,16 @@ class _Buffer(bytearray):
 class _Listener(IListener):
     def __init__(self, transport: BoundedTcp, handler: THandler) -> None:
         self.background_nursery: trio.Nursery | None = None  # set by Swarm before it calls listen
-        self._transport, self._handler = transport, handler
+        self._transport = transport
+        self._handler = handler
         self._sockets: Sequence[trio.SocketListener] = ()
         self._scope = trio.CancelScope()
 
     async def listen(self, maddr: Multiaddr) -> None:
         assert self.background_nursery is not None
         family = "ip6" if "ip6" in {protocol.name for protocol in maddr.protocols()} else "ip4"
-        host, port = maddr.value_for_protocol(family), int(maddr.value_for_protocol("tcp") or 0)
+        host = maddr.value_for_protocol(family)
+        port = int(maddr.value_for_protocol("tcp") or 0)
         try:
             self._sockets = await trio.open_tcp_listeners(port, host=host)
         except OSError as error:
@@ -248,7 +251,8 @@ def _enforce_windows(network: Any) -> None:
         if isinstance(socket, BufferedSocket):
             muxed.secured_conn = secured = NoiseConnection(connection, socket)
             muxed.streams_lock = EagerLock()
-            muxed._read_data_body, muxed._write_frame = secured.read_body, secured.write_frame
+            muxed._read_data_body = secured.read_body
+            muxed._write_frame = secured.write_frame
         return muxed
 
     muxers.new_conn = bounded

@@ -16,10 +16,12 @@ class LightDelayQueue:
     """
 
     def __init__(self, count_max: int, bytes_max: int) -> None:
-        self.count_max, self.bytes_max = count_max, bytes_max
+        self.count_max = count_max
+        self.bytes_max = bytes_max
         self._items: deque[tuple[float, bytes | None]] = deque()
         self._bytes = 0
-        self._arrived, self._room = trio.Event(), trio.Event()
+        self._arrived = trio.Event()
+        self._room = trio.Event()
 
     def __len__(self) -> int:
         return len(self._items)

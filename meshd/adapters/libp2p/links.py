@@ -117,9 +117,14 @@ class Libp2pLinks:
         transport: ITransport | None = None,
         now: Callable[[], Instant] = time.time_ns,
     ) -> None:
-        self.identity, self.limits = identity, limits or TransportLimits()
-        self._listen, self._post_event, self._emulate, self._now = listen, post, emulate, now
-        self._room, self._requests = room, requests
+        self.identity = identity
+        self.limits = limits or TransportLimits()
+        self._listen = listen
+        self._post_event = post
+        self._emulate = emulate
+        self._now = now
+        self._room = room
+        self._requests = requests
         self._stopping = False
         # Connections without a link, new or about to close, need room besides.
         self._connections_max = 2 * self.limits.links_max
@@ -184,7 +189,9 @@ class Libp2pLinks:
 
         `task_status` gets the addresses, each with /p2p/ID. Raises MeshError "cannot-listen".
         """
-        stop, done, life = trio.CancelScope(), trio.Event(), trio.CancelScope(shield=True)
+        stop = trio.CancelScope()
+        done = trio.Event()
+        life = trio.CancelScope(shield=True)
         refusals: list[MeshError] = []
 
         async def shielded() -> None:
@@ -233,7 +240,8 @@ class Libp2pLinks:
                         refusals.append(self._refusal())
                         return
                     async with trio.open_nursery() as nursery:
-                        self._host, self._nursery = host, nursery
+                        self._host = host
+                        self._nursery = nursery
                         nursery.start_soon(self._drop_idle, host)
                         task_status.started(addresses)
                         await trio.sleep_forever()
@@ -248,7 +256,8 @@ class Libp2pLinks:
         """From now on there alone; links stay. Raises MeshError "cannot-listen"."""
         assert self._host is not None
         network: Any = self._host.get_network()
-        missing, self._listen = dict.fromkeys(addresses), addresses
+        missing = dict.fromkeys(addresses)
+        self._listen = addresses
         for key, listener in list(network.listeners.items()):
             bound = next(map(str, listener.get_addrs()), "")
             if bound in missing:
@@ -305,7 +314,8 @@ class Libp2pLinks:
 
     async def _dial(self, node: NodeId, addresses: tuple[str, ...]) -> _Link:
         """Raises the MeshError of the first address: that is the one that was asked for."""
-        limits, failures = self.limits, list[MeshError]()
+        limits = self.limits
+        failures = list[MeshError]()
         full = MeshError("too-many-links", f"as many links are up as may be, or to {node}")
         started_at = trio.current_time()
         await self._emulate_handshake(node)
@@ -330,7 +340,8 @@ class Libp2pLinks:
     async def _connect(self, node: NodeId, address: str) -> tuple[Connection, INetStream]:
         """Dial each IP address that an address stands for, until one answers."""
         assert self._host is not None
-        limits, failures = self.limits, list[MeshError]()
+        limits = self.limits
+        failures = list[MeshError]()
         for resolved in await resolve(address, limits.dial_s / 2):
             try:
                 async with self._dial_limiter:
@@ -390,7 +401,8 @@ class Libp2pLinks:
     ) -> _Link:
         mark_as_link(raw)
         self._last_link += 1
-        link, emulate = LinkId(self._last_link), self._emulate
+        link = LinkId(self._last_link)
+        emulate = self._emulate
         stream = LinkStream(
             Libp2pStream(raw, connection),
             lambda frame: self._post(FrameReceived(link, frame)),
@@ -398,7 +410,8 @@ class Libp2pLinks:
             None if emulate is None else lambda: emulate(node),
             self._room,
         )
-        closed, since = trio.Event(), self._now()
+        closed = trio.Event()
+        since = self._now()
         entry = _Link(link, node, dialled, address, since, connection, raw, stream, False, closed)
         self._uses.begin(connection)
         self._links[link] = entry

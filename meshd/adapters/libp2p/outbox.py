@@ -16,7 +16,8 @@ class Outbox:
     """
 
     def __init__(self, frames_max: int, bytes_max: int) -> None:
-        self._frames_max, self._bytes_max = frames_max, bytes_max
+        self._frames_max = frames_max
+        self._bytes_max = bytes_max
         self._queues: tuple[deque[bytes], ...] = tuple(deque() for _ in Priority)
         self._current = memoryview(b"")
         """The rest of the frame that has started to leave."""
@@ -40,7 +41,8 @@ class Outbox:
     def take(self, count: int) -> tuple[bytes, int]:
         """Up to `count` bytes of the stream, and how many frames end among them."""
         pieces: list[bytes | memoryview] = []
-        ended, room = 0, count
+        ended = 0
+        room = count
         while room and (self._current or self._take_next_frame()):
             piece = self._current[:room]
             self._current = self._current[room:]

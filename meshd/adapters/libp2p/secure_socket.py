@@ -121,7 +121,8 @@ class NoiseConnection:
     """
 
     def __init__(self, session: Any, socket: BufferedSocket) -> None:
-        self._session, self._socket = session, socket
+        self._session = session
+        self._socket = socket
         self._writing = EagerLock()
         self._noise = session.conn.noise_state
         self._plain = memoryview(session._drain(None))

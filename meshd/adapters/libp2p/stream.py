@@ -92,7 +92,10 @@ class LinkStream:
         self.counts = LinkCounts()
         self.code: str | None = None
         self.ended = trio.Event()
-        self._stream, self._deliver, self._limits, self._delay = stream, deliver, limits, delay
+        self._stream = stream
+        self._deliver = deliver
+        self._limits = limits
+        self._delay = delay
         self._room = room
         self._outbox = Outbox(limits.outbox_frames_max, limits.outbox_bytes_max)
         self._outbox_changed = trio.Event()
@@ -101,7 +104,8 @@ class LinkStream:
         """When an emulated link has sent all that was written."""
         self._held_code = ""
         """The code with which the link ends once all held frames are delivered."""
-        self._receiving, self._sending = trio.CancelScope(), trio.CancelScope()
+        self._receiving = trio.CancelScope()
+        self._sending = trio.CancelScope()
 
     async def run(self) -> None:
         """Read and write until the link ends; after a graceful close queued frames still leave."""
@@ -173,7 +177,8 @@ class LinkStream:
     # --- in ---------------------------------------------------------------------------------------
 
     async def _receive(self) -> None:
-        decoder, code = FrameDecoder(), "peer-closed"
+        decoder = FrameDecoder()
+        code = "peer-closed"
         try:
             while data := await self._stream.read(READ_BYTES_MAX):
                 due = trio.current_time() + (self._delay() if self._delay else 0.0)
@@ -210,7 +215,8 @@ class LinkStream:
         elif not self._held_code:
             delay = self._delay()
             if delay == math.inf:
-                code, delay = "silent", self._limits.silence_s
+                code = "silent"
+                delay = self._limits.silence_s
             self._held_code = code
             self._held.put(None, trio.current_time() + delay)
 

@@ -55,17 +55,21 @@ SMALL_COMPONENT = 0.1
 LINKED_SHELLS = 8
 """So does every so many-th satellite where there are several shells."""
 
-RING_KM, SIDE_KM = 800.0, 1_600.0
+RING_KM = 800.0
+SIDE_KM = 1_600.0
 """Best mean ranges along a plane and across: with these 20 city pairs had the shortest routes."""
 
 _BIN_KM = 200.0  # wide, so that links do not change over a few km of drift
 _SIGHT_MARGIN_KM = 30.0  # orbits are not quite circles: +-10 km of J2 at both ends
 # Along-track drift of a pair in km an hour: under 20 it lasts a day, under 200 some hours.
-_SLOW_KM_H, _QUICK_KM_H = 20.0, 200.0
+_SLOW_KM_H = 20.0
+_QUICK_KM_H = 200.0
 
 MEAN_RANGE_MAX_KM = 3_000.0
 
-SPARSE_MAX, HIGH_MAX, HIGH_KM = 256, 4_096, 2_000.0
+SPARSE_MAX = 256
+HIGH_MAX = 4_096
+HIGH_KM = 2_000.0
 """That range is for dense low shells. It does not hold in a sky of up to SPARSE_MAX satellites, nor
 among up to HIGH_MAX above HIGH_KM."""
 
@@ -158,7 +162,8 @@ def _join(before: IntArray, after: PairSelection, terminals: int) -> _Join:
     from_ns = np.maximum(slot[new // n], slot[new % n]) * SLOT_NS
     used = np.bincount(before // n, minlength=n) + np.bincount(before % n, minlength=n)
     # Both ends of every link as rows, by satellite; new ones in order of their begin.
-    satellite, start = np.concatenate([new // n, new % n]), np.concatenate([from_ns, from_ns])
+    satellite = np.concatenate([new // n, new % n])
+    start = np.concatenate([from_ns, from_ns])
     order = np.lexsort((start, satellite))
     start = np.append(start[order], JOIN_NS)
     first = np.searchsorted(satellite[order], np.arange(n + 1))
@@ -200,7 +205,8 @@ def select_pairs(sky: Sky, policy: LinkPolicy, block: int) -> PairSelection:
     is_sparse = _sparse(every, policy)
     if not is_sparse.any():
         return _matched(every, _ranked(every, policy, i, j), policy.terminals, len(sky.shells))
-    dense, sparse = ~(is_sparse[i] & is_sparse[j]), np.flatnonzero(is_sparse)
+    dense = ~(is_sparse[i] & is_sparse[j])
+    sparse = np.flatnonzero(is_sparse)
     a, b = np.triu_indices(sparse.size, 1)
     both: tuple[Any, Any] = (
         _ranked(every, policy, i[dense], j[dense]),
@@ -297,7 +303,8 @@ def _match(best: RankedPairs, free: ByteArray) -> BoolArray:
 
 
 def _criteria(policy: LinkPolicy) -> PairCriteria:
-    longest, slew = policy.isl_range_max_km, policy.slew_max_deg_s
+    longest = policy.isl_range_max_km
+    slew = policy.slew_max_deg_s
     return PairCriteria(
         grazing_radius_km=EARTH_RADIUS_KM + policy.grazing_altitude_km,
         range_max_km=math.inf if longest is None else float(longest),
@@ -343,8 +350,10 @@ def near_pairs(orbits: Orbits, usable: IntArray) -> tuple[IntArray, IntArray]:
     `orbits` are those of one instant, `usable` ascending indices into them. In order.
     """
     state = _states(orbits, usable)
-    cosine_min, classes = _cosine_min(orbits, usable), _class_count(orbits, usable)
-    single, keys = state.astype(np.float32), [np.empty(0, np.int64)]
+    cosine_min = _cosine_min(orbits, usable)
+    classes = _class_count(orbits, usable)
+    single = state.astype(np.float32)
+    keys = [np.empty(0, np.int64)]
     for own, other in _meeting(_class_of(usable, classes), classes):
         for begin in range(0, own.size, _ROWS_AT_ONCE):
             rows = own[begin : begin + _ROWS_AT_ONCE]
@@ -352,8 +361,10 @@ def near_pairs(orbits: Orbits, usable: IntArray) -> tuple[IntArray, IntArray]:
             i, j = np.nonzero(single[rows] @ single[columns].T > cosine_min)
             if other is own:
                 ahead = j > i
-                i, j = i[ahead], j[ahead]
-            a, b = rows[i], columns[j]
+                i = i[ahead]
+                j = j[ahead]
+            a = rows[i]
+            b = columns[j]
             keys.append(np.minimum(a, b) * usable.size + np.maximum(a, b))
     pairs = np.concatenate(keys)
     if classes > 1:  # one class is in order
@@ -392,7 +403,8 @@ def _class_count(orbits: Orbits, usable: IntArray) -> int:
     """
     if usable.size <= _ONE_CLASS_MAX:
         return 1
-    state, cosine_min = _states(orbits, usable), _cosine_min(orbits, usable)
+    state = _states(orbits, usable)
+    cosine_min = _cosine_min(orbits, usable)
     sample = state[:: usable.size // _SAMPLE]
     near = sum(int((state @ own > cosine_min).sum()) for own in sample)
     return 1 << max(0, round(math.log2(near / len(sample) / _NEAR_WANTED)))

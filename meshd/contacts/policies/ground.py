@@ -26,7 +26,8 @@ HOLD_NS = 30 * MINUTE
 
 def ground_site_pairs(satellites: IntArray, stations: IntArray) -> SitePairs:
     """Satellites over stations, each with each, by satellite; both are sites."""
-    a, b = np.repeat(satellites, stations.size), np.tile(stations, satellites.size)
+    a = np.repeat(satellites, stations.size)
+    b = np.tile(stations, satellites.size)
     return SitePairs(a, b, np.full(a.size, GROUND, np.int8))
 
 
@@ -41,7 +42,8 @@ def antenna_contacts(
     """Of one station's passes, the parts for which it holds a link."""
     if policy.ground == "all":
         return visible
-    start, end = geometry.trajectory.start, geometry.trajectory.end
+    start = geometry.trajectory.start
+    end = geometry.trajectory.end
     period = HOLD_NS if policy.ground == "longest" else SLOT_NS
     slots = range(-(-start // period) * period, end, SLOT_NS)
 
@@ -78,7 +80,8 @@ def _longest(visible: Intervals, slots: range, antennas: int) -> list[tuple[int,
 
     Of those that outlast the period the first by number.
     """
-    held, current = [], list[int]()
+    held = []
+    current = list[int]()
     for at, rows in overlapping_rows(visible, slots, 1):
         if at % HOLD_NS == 0:
             current = []

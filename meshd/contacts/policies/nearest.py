@@ -28,7 +28,8 @@ _SPEED_BIN_KM_S = 0.5
 _NEIGHBOURS_MAX = 64
 """How many of the nearest a satellite considers."""
 STAY_NS = 30 * MINUTE
-_SAMPLES, _SAMPLES_MIN = 11, 4
+_SAMPLES = 11
+_SAMPLES_MIN = 4
 """Each span is sampled so often; a pair in view at fewer samples is not worth turning to."""
 
 Span: TypeAlias = tuple[Instant, Instant]
@@ -70,7 +71,9 @@ class NearestPairs:
         self, start: Instant, end: Instant, span_ns: Duration, lasting: Intervals
     ) -> Intervals:
         """The pairs of every span, beside lasting ones that are open at any time of it."""
-        pieces, n, moved = [NO_INTERVALS], self._satellites, self._moved
+        pieces = [NO_INTERVALS]
+        n = self._satellites
+        moved = self._moved
         of_moved = (lasting.pair // n == moved) | (lasting.pair % n == moved)
         for begin, rows in overlapping_rows(
             lasting, range(start // span_ns * span_ns, end, span_ns), span_ns
@@ -92,7 +95,8 @@ class NearestPairs:
         Pairs that connect separate components come first, then those that stay in view longest.
         Among equals, under `fitted`, the slowest relative motion, under `nearest` the nearest.
         """
-        n, begin = self._satellites, span[0]
+        n = self._satellites
+        begin = span[0]
         used = np.bincount(taken // n, minlength=n) + np.bincount(taken % n, minlength=n)
         free = np.maximum(self._policy.terminals - used, 0).astype(np.int8)
         near = self._neighbours(np.flatnonzero(free > 0), begin)
@@ -106,7 +110,9 @@ class NearestPairs:
             # Satellites of a small component keep their free terminals for a link out of it.
             largest = component[near // n] == np.bincount(component).argmax()
             keep = (in_view == _SAMPLES) & (separate | largest)
-        near, in_view, separate = near[keep], in_view[keep], separate[keep]
+        near = near[keep]
+        in_view = in_view[keep]
+        separate = separate[keep]
         near = near[self._order(near, in_view + _SAMPLES * separate, begin)]
         return np.asarray(near[match(near // n, near % n, free) != 0])
 
@@ -116,15 +122,18 @@ class NearestPairs:
 
         here = self._positions(tick)[free]
         placed = np.isfinite(here).all(axis=1)
-        free, here = free[placed], here[placed]
+        free = free[placed]
+        here = here[placed]
         if free.size < 2:
             return free[:0]
         count = min(_NEIGHBOURS_MAX + 1, free.size)
         _, near = cKDTree(here).query(here, count, distance_upper_bound=self._range_max_km(here))
         row, column = np.nonzero(near < free.size)
-        i, j = free[row], free[near[row, column]]
+        i = free[row]
+        j = free[near[row, column]]
         distinct = i != j
-        low, high = np.minimum(i, j)[distinct], np.maximum(i, j)[distinct]
+        low = np.minimum(i, j)[distinct]
+        high = np.maximum(i, j)[distinct]
         pairs = np.unique(low * self._satellites + high)
         return np.asarray(pairs[self._range_km(pairs, tick) > self._policy.isl_range_min_km])
 
@@ -139,8 +148,10 @@ class NearestPairs:
 
     def _samples_in_view(self, pairs: IntArray, span: Span) -> IntArray:
         """At how many samples from the begin of a span each pair is in view without a break."""
-        n, length = self._satellites, span[1] - span[0]
-        count, rows = np.zeros(pairs.size, dtype=np.int64), np.arange(pairs.size)
+        n = self._satellites
+        length = span[1] - span[0]
+        count = np.zeros(pairs.size, dtype=np.int64)
+        rows = np.arange(pairs.size)
         for sample in range(_SAMPLES):
             pair = pairs[rows]
             site_pairs = SitePairs(pair // n, pair % n, np.full(pair.size, CROSS, np.int8))
@@ -151,8 +162,10 @@ class NearestPairs:
 
     def _order(self, pairs: IntArray, score: IntArray, tick: Instant) -> IntArray:
         """The rows of pairs, highest score first; equals end in a hash of the two satellites."""
-        i, j = pairs // self._satellites, pairs % self._satellites
-        range_km, tie = self._range_km(pairs, tick), hashes(i, j)
+        i = pairs // self._satellites
+        j = pairs % self._satellites
+        range_km = self._range_km(pairs, tick)
+        tie = hashes(i, j)
         if self._policy.isl == "nearest":
             return np.lexsort((tie, np.floor(range_km), -score))
         velocities = self._geometry.trajectory.states_at_knot(self._knot(tick))[1]

@@ -29,7 +29,8 @@ class SkyView:
     """The satellites of a sky, numbered from 0 as in `names`. Instants are nanoseconds."""
 
     def __init__(self, sky: Sky, policy: LinkPolicy) -> None:
-        self._sky, self._policy = sky, policy
+        self._sky = sky
+        self._policy = policy
         self.names = sky.names[: sky.n_satellites]
         self.terminals = policy.terminals
 
@@ -68,7 +69,8 @@ class SkyView:
         """
         from scipy.spatial import cKDTree  # 0.2 s
 
-        positions, policy = self.positions(at), self._policy
+        positions = self.positions(at)
+        policy = self._policy
         placed = np.flatnonzero(np.isfinite(positions).all(axis=1))
         if placed.size < 2:
             return []
@@ -106,7 +108,8 @@ def own_runs(sky: Sky, policy: LinkPolicy, start: Instant, end: Instant) -> Inte
         parts.append(Intervals(linked[~stays], since[~stays], np.full((~stays).sum(), at)))
         began = np.full(chosen.size, at)
         began[np.searchsorted(chosen, linked[stays])] = since[stays]
-        linked, since = chosen, began
+        linked = chosen
+        since = began
     last = Intervals(linked, since, np.full(linked.size, steps[-1] + policy.step_ns))
     return sorted_intervals(*parts, last)
 
@@ -115,11 +118,13 @@ class _Chooser:
     """The function, freshly loaded. Its answers are sorted keys, each once."""
 
     def __init__(self, function: UserFunction, view: SkyView) -> None:
-        self._function, self._view = function, view
+        self._function = function
+        self._view = view
         self._call: Callable[[SkyView, Instant], Any] = function.load(*PARAMETERS)
 
     def __call__(self, at: Instant) -> IntArray:
-        view, n = self._view, len(self._view.names)
+        view = self._view
+        n = len(self._view.names)
         with self._function.running(lambda: f"at {format_time(at)}"):
             answer = self._call(view, at)
             pairs = list(answer) if isinstance(answer, Iterable) else None

@@ -34,7 +34,8 @@ def grid_pairs(shells: tuple[Shell, ...]) -> LaserPairs:
     columns: list[tuple[IntArray, IntArray, bool]] = []
     base = 0
     for shell in shells:
-        planes, slots = shell.planes, shell.slots
+        planes = shell.planes
+        slots = shell.slots
         site = base + np.arange(planes * slots, dtype=np.int64).reshape(planes, slots)
         columns.append((site, np.roll(site, -1, axis=1), False))
         shift = slot_shift(shell)

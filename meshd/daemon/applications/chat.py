@@ -88,7 +88,9 @@ class _Tokenizer:
                 async with resident_with(client.context, {"text": cid}, client.keeper) as worker:
                     path = str(worker.folder / "text")
                     ends = await worker.ask(OpenModel("vocabulary", path, TEXT_MEMORY_BYTES))
-                    self.worker, self.stop_tokens, self.stop_texts = worker, ends.tokens, ends.texts
+                    self.worker = worker
+                    self.stop_tokens = ends.tokens
+                    self.stop_texts = ends.texts
                     self.opened.set()
                     await client.ended.wait()
         except MeshError as error:
@@ -120,7 +122,8 @@ class Chats:
     async def answer(self, question: Question, say: Say) -> Completion:
         """Raises InputError "context-full" or "bad-input", and what a replica refuses with."""
         async with self._gateway.using(question.model, "chat", WAIT_S) as client:
-            tokenizer, context = self._tokenizer(client), client.spec.context
+            tokenizer = self._tokenizer(client)
+            context = client.spec.context
             prompt, _ = await tokenizer.ask(EncodeChat(question.messages))
             if not 0 < len(prompt) < context:
                 message = f"the messages are {len(prompt):,} tokens; {client.name} is served with "
@@ -147,7 +150,10 @@ class _Answer:
     def __init__(
         self, client: ModelClient, tokenizer: _Tokenizer, question: Question, say: Say
     ) -> None:
-        self._client, self._tokenizer, self._question, self._say = client, tokenizer, question, say
+        self._client = client
+        self._tokenizer = tokenizer
+        self._question = question
+        self._say = say
         self._model = client.spec.id
         self._replies: list[SessionReply] = []
         self._changed = trio.lowlevel.ParkingLot()
@@ -156,7 +162,8 @@ class _Answer:
         self._timing = _Timing(client)
 
     async def run(self, number: int, prompt: list[int], tokens_max: int) -> Completion:
-        client, drawing = self._client, self._question.drawing
+        client = self._client
+        drawing = self._question.drawing
         self._generation = Generation(self._model, number, client.context.me, prompt, drawing)
         try:
             reason = await self._generate(tokens_max)
@@ -168,7 +175,8 @@ class _Answer:
         return Completion(len(prompt), len(self._generation.said), reason, speed)
 
     async def _generate(self, tokens_max: int) -> Literal["stop", "length"]:
-        generation, tokenizer = self._generation, self._tokenizer
+        generation = self._generation
+        tokenizer = self._tokenizer
         spoken = SpokenText(self._question.stops + tokenizer.stop_texts)
         await self._send(generation.begin)
         while True:
@@ -187,8 +195,10 @@ class _Answer:
                 return "stop" if has_stopped or spoken.has_stopped else "length"
 
     async def _next_token(self) -> Drawn:
-        generation, began = self._generation, real_now()
-        retry_ns, quiet_since = RETRY_NS, began
+        generation = self._generation
+        began = real_now()
+        retry_ns = RETRY_NS
+        quiet_since = began
         while real_now() - began < TOKEN_S * SECOND:
             while self._replies:
                 match self._replies.pop(0):
@@ -210,13 +220,16 @@ class _Answer:
 
     async def _send(self, steps: Callable[[], list[Step]]) -> None:
         """Along the route of this instant; while a stage has no node, wait for one."""
-        client, generation, began = self._client, self._generation, trio.current_time()
+        client = self._client
+        generation = self._generation
+        began = trio.current_time()
         quiet_since = began
         while True:
             if client.spec.id != self._model:
                 raise MeshError("not-running", f"{client.name} was served anew during the answer")
             assert client.directory is not None
-            barred, now = client.barred, client.context.clock.now()
+            barred = client.barred
+            now = client.context.clock.now()
             if (route := route_of(client.directory, client.delays, barred, now)) is not None:
                 break
             if trio.current_time() > began + WAIT_S:
@@ -267,7 +280,8 @@ class _Timing:
         """Its light time, and until when that is taken to hold."""
 
     def on_token(self, compute_ns: Duration, route: Route) -> None:
-        now, stages = real_now(), [node for node, _ in route]
+        now = real_now()
+        stages = [node for node, _ in route]
         if stages != self._stages or trio.current_time() > self._ring[1]:
             self._ring = self._ring_ns(stages), trio.current_time() + 1
         if self._stages:
@@ -280,17 +294,20 @@ class _Timing:
             self._last_ns = now - self._last_at
         else:
             self._first_at = now
-        self._stages, self._last_at = stages, now
+        self._stages = stages
+        self._last_at = now
 
     def _ring_ns(self, stages: list[NodeId]) -> Duration:
         context = self._client.context
-        router, now = context.node.router, context.clock.now()
+        router = context.node.router
+        now = context.clock.now()
         paths = (router.predict(a, b, now) for a, b in pairwise([context.me, *stages, context.me]))
         flights = (hop.arrive - hop.depart for path in paths if path for hop in path.hops)
         return round(sum(flights) / context.clock.speed)
 
     def speed(self, route: Route) -> AnswerSpeed:
-        tokens, name_of = self._tokens, self._client.context.names.name_of
+        tokens = self._tokens
+        name_of = self._client.context.names.name_of
 
         def rate(spent_ns: Duration) -> float | None:
             return round(tokens * SECOND / max(1, spent_ns), 2) if tokens else None

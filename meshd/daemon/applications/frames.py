@@ -35,7 +35,8 @@ async def stream_frames(
 
 class _FrameStream:
     def __init__(self, client: ModelClient, request: FramesRequest) -> None:
-        self._client, self._wait_s = client, request.wait_s
+        self._client = client
+        self._wait_s = request.wait_s
         self._frames = FrameSession(request.window, latest=request.latest)
         self._changed = trio.lowlevel.ParkingLot()
         self._has_ended = False
@@ -77,7 +78,8 @@ class _FrameStream:
                 self._dispatch()
 
     def _answer_to(self, frame: ClientFrame) -> FrameAnswer:
-        reply, client = frame.reply, self._client
+        reply = frame.reply
+        client = self._client
         assert reply is not None and frame.node is not None
         name = client.context.names.name_of(frame.node)
         if isinstance(reply, Rejected):
@@ -93,7 +95,8 @@ class _FrameStream:
         )
 
     def _dispatch(self) -> None:
-        client, directory = self._client, self._client.directory
+        client = self._client
+        directory = self._client.directory
         if directory is None or directory.spec is None:
             return
         nodes = serving_nodes(directory, client.barred, client.context.clock.now())

@@ -64,14 +64,17 @@ class ModelClient:
     def __init__(
         self, context: DaemonContext, messenger: ModelMessenger, model: PublishedModel
     ) -> None:
-        self.context, self.messenger = context, messenger
-        self.name, self.keeper = model.name, model.keeper
+        self.context = context
+        self.messenger = messenger
+        self.name = model.name
+        self.keeper = model.keeper
         self.directory: Directory | None = None
         self.delays: Mapping[NodeId, Duration] = {}
         """One way, in mission time."""
         self.sessions: dict[int, Session] = {}
         self.liveness = Liveness()
-        self.users, self.used_at = 0, trio.current_time()
+        self.users = 0
+        self.used_at = trio.current_time()
         self.located = trio.Event()
         self.ended = trio.Event()
         self._usage = Usage()
@@ -99,7 +102,8 @@ class ModelClient:
 
     def seconds_to_switch(self) -> float:
         """Real time until the next planned hand-over."""
-        clock, seats = self.context.clock, self.directory.seats if self.directory else ()
+        clock = self.context.clock
+        seats = self.directory.seats if self.directory else ()
         waits = (clock.real_seconds_until(seat.switch_at or 0) for seat in seats)
         return min((wait_s for wait_s in waits if wait_s), default=math.inf)
 
@@ -165,7 +169,8 @@ class ModelClient:
         self.delays = context.node.router.peek_delays_from(context.me, context.clock.now())
 
     def _pulse(self) -> None:
-        before, now = self.liveness.silent, trio.current_time()
+        before = self.liveness.silent
+        now = trio.current_time()
         self._refusing = {node: end for node, end in self._refusing.items() if end > now}
         listed = {node for node, _ in self.directory.ready} if self.directory else set()
         awaited = {node for session in self.sessions.values() for node in session.nodes()}
@@ -197,7 +202,8 @@ class Gateway:
         self, context: DaemonContext, messenger: ModelMessenger, nursery: trio.Nursery
     ) -> None:
         self.nursery = nursery
-        self._context, self._messenger = context, messenger
+        self._context = context
+        self._messenger = messenger
         self._clients: dict[tuple[str, NodeId], ModelClient] = {}
 
     @asynccontextmanager
@@ -219,7 +225,8 @@ class Gateway:
                 raise client.silence(wait_s)
             yield client
         finally:
-            client.users, client.used_at = client.users - 1, trio.current_time()
+            client.users = client.users - 1
+            client.used_at = trio.current_time()
 
     def find(self, name: str, kind: str) -> PublishedModel:
         model = find_model(self._context, name)

@@ -37,7 +37,9 @@ class Keepers:
 
     def __init__(self, context: DaemonContext, messenger: ModelMessenger) -> None:
         self.kept: dict[str, Keeper] = {}
-        self._context, self._messenger, self._path = context, messenger, context.home / MODELS_FILE
+        self._context = context
+        self._messenger = messenger
+        self._path = context.home / MODELS_FILE
         self._news = trio.Event()
 
     def restore(self) -> None:
@@ -68,7 +70,8 @@ class Keepers:
     def start(self, request: ServeRequest) -> Keeper:
         """Raises InputError "bad-service", MeshError "service-exists" or "services-full"."""
         self.check(request)
-        spec, now = self._spec(request), self._context.clock.now()
+        spec = self._spec(request)
+        now = self._context.clock.now()
         for cid in _blobs_of(spec):
             if not self._context.blobs.has(cids.check(cid, InputError)):
                 raise NotFound("blob-missing", f"the blob {cid} is not in this daemon's store")
@@ -80,7 +83,8 @@ class Keepers:
 
     def check(self, request: ServeRequest) -> None:
         """All of `start` that needs no blob."""
-        name, context = request.name, self._context
+        name = request.name
+        context = self._context
         if not _NAME.fullmatch(name):
             message = f"{name!r} is no name (1 to 64 letters, digits, . _ -); choose one: --name"
             raise InputError("bad-service", message)
@@ -125,7 +129,8 @@ class Keepers:
             self._messenger.send(node, message)
 
     def _keep(self, deployment: Deployment) -> Keeper:
-        context, source = self._context, self._context.plan_source
+        context = self._context
+        source = self._context.plan_source
         observer = Observer(context.me, context.node.router, source.policy if source else None)
         keeper = Keeper(context.me, deployment, observer, context.node.router.pace)
         self.kept[deployment.spec.name] = keeper
@@ -158,7 +163,8 @@ class Keepers:
         return spec
 
     def _places(self, request: ServeRequest) -> tuple[Place, ...]:
-        source, places = self._context.plan_source, []
+        source = self._context.plan_source
+        places = []
         for text in request.over:
             if source is None:
                 message = f"this daemon has no sky, so nothing is over {text}; leave out --over"
@@ -182,7 +188,8 @@ def _blobs_of(spec: ModelSpec) -> list[Cid]:
 
 
 def describe_keeper(context: DaemonContext, keeper: Keeper) -> ServedModel:
-    deployment, name_of = keeper.deployment, context.names.name_of
+    deployment = keeper.deployment
+    name_of = context.names.name_of
     failure = None if keeper.failure is None else keeper.failure[1]
     clients = [
         ClientRow(
@@ -219,7 +226,8 @@ def describe_keeper(context: DaemonContext, keeper: Keeper) -> ServedModel:
 
 
 def _replica_rows(context: DaemonContext, keeper: Keeper) -> list[ReplicaRow]:
-    name_of, rows = context.names.name_of, []
+    name_of = context.names.name_of
+    rows = []
     holders = {(seat.holder, seat.stage): seat for seat in keeper.seats}
     successors = {(seat.successor, seat.stage): seat for seat in keeper.seats}
     for key, replica in keeper.replicas.items():

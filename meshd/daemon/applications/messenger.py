@@ -31,7 +31,8 @@ class ModelMessenger:
         self.on_message: Callable[[NodeId, ServeMessage], None] = lambda node, message: None
         self.on_heard: Callable[[NodeId], None] = lambda node: None
         self.on_broken: Callable[[NodeId], None] = lambda node: None
-        self._driver, self._nursery = context.driver, nursery
+        self._driver = context.driver
+        self._nursery = nursery
         self._open: dict[NodeId, MeshStream] = {}
         self._accepted: dict[NodeId, MeshStream] = {}
 
@@ -64,7 +65,8 @@ class ModelMessenger:
         return self._open[node]
 
     async def _read(self, stream: MeshStream) -> None:
-        node, idle = stream.node, trio.move_on_at(trio.current_time() + IDLE_S)
+        node = stream.node
+        idle = trio.move_on_at(trio.current_time() + IDLE_S)
 
         def on_heard() -> None:
             idle.deadline = trio.current_time() + IDLE_S

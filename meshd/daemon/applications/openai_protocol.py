@@ -96,7 +96,8 @@ def openai_error(error: MeshError) -> tuple[int, dict[str, Any]]:
     """Its status and its body."""
     other = 404 if isinstance(error, NotFound) else 400 if isinstance(error, InputError) else 503
     status = _STATUS.get(error.code, other)
-    code, kind = _CODES.get(error.code, error.code), _TYPES.get(status, "server_error")
+    code = _CODES.get(error.code, error.code)
+    kind = _TYPES.get(status, "server_error")
     return status, {"error": {"message": error.message, "type": kind, "param": None, "code": code}}
 
 
@@ -107,7 +108,8 @@ class ChatResponse(Response):
 
     def __init__(self, chats: Chats, body: bytes, created_s: int) -> None:
         super().__init__()
-        self._chats, self._asked = chats, body
+        self._chats = chats
+        self._asked = body
         self._head = {"id": f"chatcmpl-{secrets.token_hex(12)}", "created": created_s}
         self._has_begun = False
         self._text = ""
@@ -118,7 +120,8 @@ class ChatResponse(Response):
                 pass
             tasks.cancel_scope.cancel()
 
-        self._send, last = send, None
+        self._send = send
+        last = None
         async with task_group() as tasks:
             tasks.start_soon(watch)
             last = await self._answer()
@@ -190,5 +193,6 @@ class ChatResponse(Response):
 
 
 def _usage(completion: Completion) -> dict[str, int]:
-    asked, said = completion.prompt_tokens, completion.completion_tokens
+    asked = completion.prompt_tokens
+    said = completion.completion_tokens
     return {"prompt_tokens": asked, "completion_tokens": said, "total_tokens": asked + said}

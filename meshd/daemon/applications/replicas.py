@@ -93,8 +93,10 @@ class LoadedPart:
         self.keeper = keeper
         self.lease = trio.move_on_at(trio.current_time() + LEASE_S)
         self.state: Literal["loading", "ready", "failed"] = "loading"
-        self._context, self._messenger = context, messenger
-        self._spec, self._stage = load.spec, load.stage
+        self._context = context
+        self._messenger = messenger
+        self._spec = load.spec
+        self._stage = load.stage
         self._queue: deque[_Queued] = deque()
         self._queued_bytes = 0
         self._news = trio.lowlevel.ParkingLot()
@@ -102,12 +104,14 @@ class LoadedPart:
         self._caches: dict[int, _Cache] = {}
         self._ended: deque[int] = deque(maxlen=ENDED_ANSWERS_MAX)
         self._batches: bool | None = None
-        self._busy_ns, self._reported_at = 0, real_now()
+        self._busy_ns = 0
+        self._reported_at = real_now()
         self._busy_since: Instant | None = None
 
     async def run(self) -> None:
         """Until its lease ends. Raises MeshError."""
-        spec, part = self._spec, self._spec.parts[self._stage]
+        spec = self._spec
+        part = self._spec.parts[self._stage]
         files = {MODEL_FILE: part.model} | ({WEIGHTS_FILE: part.weights} if part.weights else {})
         offered = tuple(accelerators_in(self._context.node.config.features))
         async with resident_with(self._context, files, self.keeper) as worker:
@@ -126,9 +130,11 @@ class LoadedPart:
     def report(self) -> None:
         now = real_now()
         if self._busy_since is not None:
-            self._busy_ns, self._busy_since = self._busy_ns + now - self._busy_since, now
+            self._busy_ns = self._busy_ns + now - self._busy_since
+            self._busy_since = now
         busy = min(1.0, self._busy_ns / max(1, now - self._reported_at))
-        self._busy_ns, self._reported_at = 0, now
+        self._busy_ns = 0
+        self._reported_at = now
         state = ReplicaState(self._spec.id, self._stage, self.state, busy, self._batches)
         self._messenger.send(self.keeper, state)
         for session, cache in self._caches.items():
@@ -190,7 +196,8 @@ class LoadedPart:
         self._next()
 
     async def _infer(self, worker: ResidentWorker) -> None:
-        began, frames = real_now(), list[Infer]()
+        began = real_now()
+        frames = list[Infer]()
         for queued in self._queue:
             assert isinstance(queued.work, Infer)
             is_full = sum(len(frame.inputs) for frame in frames) + queued.size > BATCH_BYTES_MAX
@@ -226,7 +233,8 @@ class LoadedPart:
             return self._messenger.send(
                 step.client, CacheMiss(step.session, step.attempt, cache.held)
             )
-        spare, end = step.route[step.stage][1], step.position + step.tokens
+        spare = step.route[step.stage][1]
+        end = step.position + step.tokens
         copied = min(cache.copied, step.position) if spare == cache.spare else 0
         is_due = spare is not None and (end % COPY_TOKENS == 0 or end - copied > COPY_TOKENS)
         run = RunStep(
@@ -240,8 +248,10 @@ class LoadedPart:
         reply = await worker.call(run)
         if reply.code:
             return reject(self._messenger, node, step, reply.code, reply.message)
-        cache.held, cache.is_own = max(cache.held, end), True
-        cache.spare, cache.copied = spare, copied + reply.row_count
+        cache.held = max(cache.held, end)
+        cache.is_own = True
+        cache.spare = spare
+        cache.copied = copied + reply.row_count
         compute_ns = step.compute_ns + reply.compute_ns
         is_copied = step.is_copied and (spare is None or cache.copied == end)
         if (stage := step.stage + 1) < len(step.route):
@@ -270,11 +280,14 @@ class ReplicaHost:
     def __init__(
         self, context: DaemonContext, messenger: ModelMessenger, nursery: trio.Nursery
     ) -> None:
-        self._context, self._messenger, self._nursery = context, messenger, nursery
+        self._context = context
+        self._messenger = messenger
+        self._nursery = nursery
         self._parts: dict[tuple[int, int], LoadedPart] = {}
 
     def on_load(self, keeper: NodeId, load: Load) -> None:
-        part, config = self._parts.get((load.spec.id, load.stage)), self._context.config
+        part = self._parts.get((load.spec.id, load.stage))
+        config = self._context.config
         if part is not None:
             if part.keeper == keeper:
                 part.lease.deadline = trio.current_time() + LEASE_S

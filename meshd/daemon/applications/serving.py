@@ -22,14 +22,16 @@ class Serving:
     """Keeper of the models that were served here, host of replicas, and gateway of clients."""
 
     def __init__(self, context: DaemonContext, streams: MeshStreams, nursery: trio.Nursery) -> None:
-        self._context, self._nursery = context, nursery
+        self._context = context
+        self._nursery = nursery
         self.messenger = messenger = ModelMessenger(context, streams, nursery)
         self.keepers = Keepers(context, messenger)
         self.host = ReplicaHost(context, messenger, nursery)
         self.gateway = Gateway(context, messenger, nursery)
         self.chats = Chats(self.gateway)
         messenger.on_message = self._on_message
-        messenger.on_heard, messenger.on_broken = self.gateway.on_heard, self.gateway.on_broken
+        messenger.on_heard = self.gateway.on_heard
+        messenger.on_broken = self.gateway.on_broken
 
     def start(self) -> None:
         shutil.rmtree(self._context.home / FOLDER, ignore_errors=True)  # left by a crash

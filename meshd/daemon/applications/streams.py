@@ -157,7 +157,9 @@ class MeshStreams:
     """Opens streams, and gives each that another node opens to `accept`, in a task of its own."""
 
     def __init__(self, context: DaemonContext, nursery: trio.Nursery, accept: Acceptor) -> None:
-        self._context, self._nursery, self._accept = context, nursery, accept
+        self._context = context
+        self._nursery = nursery
+        self._accept = accept
         self._ids = PacketIds(context.me, "x")
         self._streams: dict[NodeId, dict[int, MeshStream]] = {}
         self._count = 0
@@ -206,8 +208,10 @@ class MeshStreams:
                 stream.flush()
 
     def _links_of(self, node: NodeId) -> Links:
-        router, now = self._context.node.router, self._context.clock.now()
-        index, site = router.node_index, router.site(node)
+        router = self._context.node.router
+        now = self._context.clock.now()
+        index = router.node_index
+        site = router.site(node)
         standing = router.overlay.standing.get(index.vertex.get(node, -1), ())
         peers: list[NodeId | None] = [index.node[vertex] for vertex, _ in standing]
         if router.plan is not None and site is not None:
@@ -291,7 +295,8 @@ class MeshStreams:
 
     async def _keep(self, stream: MeshStream) -> None:
         await stream.keep_time()
-        node, number = stream.node, stream.connection.stream
+        node = stream.node
+        number = stream.connection.stream
         del self._streams[node][number]
         self._count -= 1
         if not self._streams[node]:

@@ -30,7 +30,8 @@ GREETING_S = 30.0
 UDP_IDLE_S = 60.0
 
 _SOCKS_REPLIES = {"not-exposed": 2, "no-route": 3, "target-unreachable": 5, "time-out": 6}
-_HOST_UNREACHABLE, _NO_SUCH_COMMAND = 4, 7
+_HOST_UNREACHABLE = 4
+_NO_SUCH_COMMAND = 7
 
 Report = Callable[[TunnelReport], None]
 
@@ -39,7 +40,9 @@ class TunnelEntry:
     """The listeners of one command. Each connection is reported when it ends."""
 
     def __init__(self, context: DaemonContext, streams: MeshStreams, report: Report) -> None:
-        self._names, self._streams, self._report = context.names, streams, report
+        self._names = context.names
+        self._streams = streams
+        self._report = report
         self._sockets = ExitStack()
         self._listeners: list[Callable[[], Awaitable[None]]] = []
 
@@ -134,7 +137,8 @@ class TunnelEntry:
         self._report(self._row("closed", address, stream.node, target, **counts))
 
     async def _proxy(self, via: NodeId | None, local: trio.SocketStream, address: Any) -> None:
-        node, target = None, None
+        node = None
+        target = None
         try:
             with trio.fail_after(GREETING_S):
                 host, port = await _socks_request(local)

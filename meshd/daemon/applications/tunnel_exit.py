@@ -33,7 +33,8 @@ class TunnelExit:
     """Reaches nothing unless it was told to; what it was told survives a restart."""
 
     def __init__(self, context: DaemonContext) -> None:
-        self._context, self._path = context, context.home / FILE
+        self._context = context
+        self._path = context.home / FILE
         self.exposures: list[Exposure] = []
 
     def restore(self) -> None:

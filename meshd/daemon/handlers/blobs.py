@@ -49,7 +49,9 @@ class BlobsApi:
     """A fetch is wanted while its progress is read; what has come stays when it is not."""
 
     def __init__(self, context: DaemonContext) -> None:
-        self._context, self._driver, self._store = context, context.driver, context.blobs
+        self._context = context
+        self._driver = context.driver
+        self._store = context.blobs
 
     def all(self) -> list[BlobInfo]:
         """Every blob here, by name; what is not kept goes when room is wanted."""
@@ -69,7 +71,8 @@ class BlobsApi:
 
         Raises "blob-too-large", "hash-mismatch", "store-full" or "store-failed".
         """
-        store, size = self._store, 0
+        store = self._store
+        size = 0
         size_max = min(BLOB_BYTES_MAX, store.bytes_max)
         path = store.fresh_path()
         try:
@@ -120,7 +123,8 @@ class BlobsApi:
 
     async def keep(self, cid: str, request: KeepBlobRequest) -> KeepBlobAnswer:
         """A blob stays, or need not. Raises InputError "bad-cid", MeshError "kept-full"."""
-        name, kept = cids.check(cid, InputError), request.kept
+        name = cids.check(cid, InputError)
+        kept = request.kept
         await self._driver.submit(BlobKept(name, kept))
         if (name in self._context.node.blobs.pins.kept()) != kept:
             raise MeshError("kept-full", "as many blobs are kept as may be; drop another first")
@@ -138,7 +142,8 @@ class BlobsApi:
         def concerned(notification: Notification) -> bool:
             return isinstance(notification, BlobFailed | BlobStored) and notification.cid == cid
 
-        wanted, rate = True, _Rate()
+        wanted = True
+        rate = _Rate()
         with self._driver.subscribe(concerned) as subscription:
             self._driver.post(BlobWanted(cid, source, PATIENCE_NS))
             try:

@@ -34,7 +34,8 @@ class ClientsApi:
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
-        self._jobs, self._blobs = JobsApi(context), BlobsApi(context)
+        self._jobs = JobsApi(context)
+        self._blobs = BlobsApi(context)
         self._granted: dict[JobId, str] = {}
         """Jobs that were submitted in this life, with the capability that permitted them."""
 
@@ -49,7 +50,8 @@ class ClientsApi:
 
     def get(self, request: Get) -> Iterator[Chunk]:
         """Chunks in order, at least one. Raises the codes of `BlobsApi.get`."""
-        cid, offset = request.cid, request.offset
+        cid = request.cid
+        offset = request.offset
         blob = self._blobs.get(cid, offset, request.length, CHUNK_BYTES_MAX)
         for data in blob.chunks:
             yield Chunk(cid, offset, blob.size, data)
@@ -99,7 +101,8 @@ class ClientsApi:
 
     def _under_way(self, capability: str, job: JobId) -> int:
         """Shards of other jobs by a capability that are not delivered yet."""
-        scheduler, count = self._context.node.scheduler, 0
+        scheduler = self._context.node.scheduler
+        count = 0
         for name in list(self._granted):
             view = scheduler.find(name)
             if view is None or view.row.status is not JobStatus.RUNNING:
@@ -115,7 +118,8 @@ class ClientsApi:
         return job
 
     def _outputs(self, job: str, first: int) -> Outputs:
-        rows, outputs = self._jobs.result(job, ResultRequest()), []
+        rows = self._jobs.result(job, ResultRequest())
+        outputs = []
         for row in rows[first : first + OUTPUTS_MAX]:
             if row.bytes is None:
                 message = f"the result of shard {row.shard} is no longer in the store"

@@ -40,7 +40,9 @@ class EndpointApi:
     def __init__(
         self, context: DaemonContext, applications: Applications, make_api: Callable[[], ASGIApp]
     ) -> None:
-        self._context, self._applications, self._make_api = context, applications, make_api
+        self._context = context
+        self._applications = applications
+        self._make_api = make_api
         self._saved: _Saved | None = None
         self._listening: trio.CancelScope | None = None
         self._changing = trio.Lock()
@@ -75,7 +77,8 @@ class EndpointApi:
         return EndpointAnswer(f"http://127.0.0.1:{port}/v1", key)
 
     async def _listen(self, port: int) -> int:
-        life, app = trio.CancelScope(), CapabilityGuard(self._make_api(), self._check)
+        life = trio.CancelScope()
+        app = CapabilityGuard(self._make_api(), self._check)
 
         async def serve(*, task_status: TaskStatus[int] = trio.TASK_STATUS_IGNORED) -> None:
             with life:

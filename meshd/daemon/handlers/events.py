@@ -55,7 +55,9 @@ class EventLog:
     """Sees every notification of a driver: counts it, and keeps the newest as rows."""
 
     def __init__(self, context: DaemonContext) -> None:
-        self._clock, self._driver, self._names = context.clock, context.driver, context.names
+        self._clock = context.clock
+        self._driver = context.driver
+        self._names = context.names
         self._rows: deque[tuple[Instant, bool, JsonObject | Notification]] = deque(maxlen=ROWS_MAX)
         """When, and whether it is logged. Steps of shards become rows only when they are read."""
         self._marks: deque[SceneEvent] = deque(maxlen=ROWS_MAX)
@@ -67,7 +69,8 @@ class EventLog:
         """When two daemons were last seen with the key of a node."""
 
     def on_notification(self, notification: Notification) -> None:
-        now, logged = self._clock.now(), is_logged(notification)
+        now = self._clock.now()
+        logged = is_logged(notification)
         if not logged and isinstance(notification, (ReportJob, BlobStored)):
             self.counts["job" if isinstance(notification, ReportJob) else "blob-stored"] += 1
             self._rows.append((now, logged, notification))
@@ -123,7 +126,8 @@ class EventLog:
 
     def _row(self, notification: Notification) -> JsonObject:
         """Nodes go by name; payloads by their size."""
-        name, stamped = self._names.name_of, self._stamped
+        name = self._names.name_of
+        stamped = self._stamped
         match notification:
             case Note(code=code, fields=fields):
                 named = {k: name(v) if k in NODE_FIELDS else v for k, v in fields.items()}  # type: ignore[arg-type]

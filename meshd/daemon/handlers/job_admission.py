@@ -61,8 +61,10 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
 
     Nodes that have left do not count, nor, without `verify`, those barred for wrong results.
     """
-    node, now = context.node, context.clock.now()
-    loads, ends_at = node.scheduler.loads, now + round(spec.deadline_s * SECOND)
+    node = context.node
+    now = context.clock.now()
+    loads = node.scheduler.loads
+    ends_at = now + round(spec.deadline_s * SECOND)
     beacons = {
         member: beacon
         for member, (beacon, _) in loads.view(now).items()
@@ -111,7 +113,8 @@ def needs_one_accelerator(spec: JobSpec) -> bool:
 
 def common_accelerator(context: DaemonContext, spec: JobSpec, nodes: list[NodeId]) -> str:
     """The best one that enough of these nodes have for all copies of a shard."""
-    members, copies = context.node.router.members, rule_of(spec.verify).copies
+    members = context.node.router.members
+    copies = rule_of(spec.verify).copies
     counts = Counter(
         name for node in nodes for name in accelerators_in(members[node].presence.features)
     )
@@ -120,7 +123,8 @@ def common_accelerator(context: DaemonContext, spec: JobSpec, nodes: list[NodeId
 
 def release_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
     """Where too few nodes know the job's keys to guard it."""
-    router, features = context.node.router, features_of(spec)
+    router = context.node.router
+    features = features_of(spec)
     if not features:
         return []
     able = sum(not missing_features(router, node, features) for node in router.members)
@@ -136,7 +140,8 @@ def release_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
 
 def _resolve_nodes(raw: JsonObject, names: NodeNames) -> JsonObject:
     """Its sink and the nodes it may run on as ids. Raises as `NodeNames.find`."""
-    resolved, placement = dict(raw), raw.get("placement")
+    resolved = dict(raw)
+    placement = raw.get("placement")
     if isinstance(raw.get("sink"), str):
         resolved["sink"] = names.find(raw["sink"])
     if isinstance(placement, dict) and isinstance(placement.get("nodes"), list):

@@ -45,16 +45,20 @@ class PlacementApi:
         """Every candidate that was considered when a shard was last placed, and why others were
         not. Raises NotFound "unknown-job", "unknown-shard" or "forgotten".
         """
-        context, shard = self._context, request.shard
-        coordinator, known = context.node.scheduler.coordinator, find_job(context, job)
+        context = self._context
+        shard = request.shard
+        coordinator = context.node.scheduler.coordinator
+        known = find_job(context, job)
         if not 0 <= shard < known.size:
             raise NotFound("unknown-shard", f"{known.job} has shards 0 to {known.size - 1}")
-        view, placement = coordinator.find(known.job), coordinator.placement_of(known.job, shard)
+        view = coordinator.find(known.job)
+        placement = coordinator.placement_of(known.job, shard)
         if view is None or placement is None:
             message = f"it is no longer known where else shard {shard} of {known.job} could run"
             raise NotFound("forgotten", message)
         placed_at, considered = placement
-        spec, own = view.row.spec, view.row.spec.shards[shard]
+        spec = view.row.spec
+        own = view.row.spec.shards[shard]
         request_now = PlacementRequest(
             JobId(""), spec, spec.work(own), (shard,), view.sink, own={shard: own}
         )
@@ -103,7 +107,8 @@ def standings(
     context: DaemonContext, request: PlacementRequest, now: Instant
 ) -> list[tuple[NodeId, Candidate | str]]:
     """Every node known, the nearest first, as a candidate or with the reason why it is none."""
-    node, loads = context.node, context.node.scheduler.loads
+    node = context.node
+    loads = context.node.scheduler.loads
     router = node.router
     delays = router.peek_delays_from(context.me, now)
     to_sink = router.peek_delays_from(request.sink, now)
@@ -138,8 +143,11 @@ class JobPlanner:
     """Plans one job. Its rows are its shards, and behind them the copies that check them."""
 
     def __init__(self, context: DaemonContext, spec: JobSpec) -> None:
-        self._context, self._spec, self._now = context, spec, context.clock.now()
-        self._scheduler, self._names = context.node.scheduler, context.names
+        self._context = context
+        self._spec = spec
+        self._now = context.clock.now()
+        self._scheduler = context.node.scheduler
+        self._names = context.names
         self._sink = spec.sink or context.me
         self._drawn = spec.verify.startswith("spot")
         """Whether copies are drawn by chance once it is submitted."""
@@ -181,13 +189,15 @@ class JobPlanner:
         able = [standing for _, standing in nodes if isinstance(standing, Candidate)]
         if self._spec.placement == PlacementSpec():
             able = able[:NEAREST_MAX]
-        table, known = table_of(able), {candidate.node: candidate for candidate in able}
+        table = table_of(able)
+        known = {candidate.node: candidate for candidate in able}
         in_gangs = rows[0] in self._gangs
         rounds = self._place_gangs(rows, table) if in_gangs else self._place_each(rows, table, able)
         for row, arrivals, at in rounds:
             if at is None:
                 continue
-            node, arrives_ns = table.nodes[at], int(arrivals[at])
+            node = table.nodes[at]
+            arrives_ns = int(arrivals[at])
             ends_ns = arrives_ns - int(table.after_ns[at])
             others = arrivals.copy()
             others[at] = NEVER_NS
@@ -274,8 +284,10 @@ class JobPlanner:
     # --- answers --------------------------------------------------------------------------------
 
     def _planned(self, row: int) -> PlannedShard:
-        shard, run = self._shards[row], self._runs.get(row)
-        copy, stage = row != shard, self._spec.stage_name(self._spec.shards[shard])
+        shard = self._shards[row]
+        run = self._runs.get(row)
+        copy = row != shard
+        stage = self._spec.stage_name(self._spec.shards[shard])
         if run is None:
             return PlannedShard(shard=shard, copy=copy, stage=stage, why="no node takes it now")
         return PlannedShard(
@@ -308,7 +320,8 @@ class JobPlanner:
 
     def _remarks(self) -> Iterator[str]:
         """What would keep the job from being done by its deadline, and what is left to chance."""
-        spec, missing = self._spec, len(self._shards) - len(self._runs)
+        spec = self._spec
+        missing = len(self._shards) - len(self._runs)
         if missing:
             runs = f"{missing} of {len(self._shards)} runs"
             yield f"no node takes {runs} now: they would wait for one"

@@ -87,7 +87,9 @@ class JobsApi:
     """Jobs are read between events; orders go in as events."""
 
     def __init__(self, context: DaemonContext) -> None:
-        self._context, self._driver, self._names = context, context.driver, context.names
+        self._context = context
+        self._driver = context.driver
+        self._names = context.names
         self._scheduler = context.node.scheduler
 
     def all(self) -> list[JobSummary]:
@@ -151,10 +153,8 @@ class JobsApi:
             assert isinstance(report, ReportJob)
             if report.what == "refused":
                 raise MeshError(report.code, f"the job was refused: {report.code}")
-            summary, warnings = (
-                self._summary(self._find(job)),
-                release_warnings(self._context, spec),
-            )
+            summary = self._summary(self._find(job))
+            warnings = release_warnings(self._context, spec)
             return SubmittedJob(**asdict(summary), existing=False, warnings=warnings)
         raise MeshError("time-out", f"the job was not accepted within {ANSWER_S:g} s")
 
@@ -296,7 +296,8 @@ class JobsApi:
         return find_job(self._context, job)
 
     def _summary(self, view: JobView) -> JobSummary:
-        row, name = view.row, self._names.name_of
+        row = view.row
+        name = self._names.name_of
         ends_at = row.submitted_at + round(row.spec.deadline_s * SECOND)
         sink = name(view.sink)
         gone = sink if view.sink in self._context.node.router.suspects else ""

@@ -56,7 +56,9 @@ class LettersApi:
     """Waits for what comes of letters. What it answers is on disk here, or at the receiver."""
 
     def __init__(self, context: DaemonContext) -> None:
-        self._clock, self._driver, self._names = context.clock, context.driver, context.names
+        self._clock = context.clock
+        self._driver = context.driver
+        self._names = context.names
         self._context = context
         self._letters = context.node.letters
         self._ids = PacketIds(context.me, "p")
@@ -144,7 +146,8 @@ class LettersApi:
 
         A program that reads a letter and ends before it is taken will read it again.
         """
-        port, mailbox = request.port, self._letters.mailbox
+        port = request.port
+        mailbox = self._letters.mailbox
         _check_names(port)
         _check_wait(request.wait_s)
         if not 1 <= request.count <= READ_MAX:

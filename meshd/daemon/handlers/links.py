@@ -64,8 +64,12 @@ class LinksApi:
     """Gives orders to one daemon's node, and waits for what comes of them."""
 
     def __init__(self, context: DaemonContext, answer_s: float = ANSWER_S) -> None:
-        self._context, self._me, self._names = context, context.me, context.names
-        self._clock, self._driver, self._node = context.clock, context.driver, context.node
+        self._context = context
+        self._me = context.me
+        self._names = context.names
+        self._clock = context.clock
+        self._driver = context.driver
+        self._node = context.node
         self._ids = PacketIds(context.me, "c")
         self._answer_s = answer_s
 
@@ -80,7 +84,9 @@ class LinksApi:
         node, address = validate_address(request.address)
         if node == self._me:
             raise InputError("own-address", f"{request.address} is this daemon itself")
-        driver, neighbours, notes = self._driver, self._node.neighbours, list[Note]()
+        driver = self._driver
+        neighbours = self._node.neighbours
+        notes = list[Note]()
 
         def concerned(notification: Notification) -> bool:
             if not isinstance(notification, Note) or notification.fields.get("node") != node:
@@ -139,7 +145,8 @@ class LinksApi:
 
     async def ping(self, request: PingRequest) -> PingAnswer:
         """Round trips to a node, one after another, each with a prediction of its own."""
-        count, interval_s = request.count, request.interval_s
+        count = request.count
+        interval_s = request.interval_s
         if not (1 <= count <= COUNT_MAX and 0 <= interval_s <= INTERVAL_MAX_S):
             message = f"a ping is 1 to {COUNT_MAX} times, 0 to {INTERVAL_MAX_S:g} s apart"
             raise InputError("bad-request", message)
@@ -160,7 +167,8 @@ class LinksApi:
 
     async def trace(self, request: NodeRequest) -> TraceAnswer:
         """One round trip, hop by hop. Only the answer's own hops are known: they lead back."""
-        node, name = self._names.find(request.node), self._names.name_of
+        node = self._names.find(request.node)
+        name = self._names.name_of
         trip, answer, sent = await self._round_trip(node)
         if not isinstance(answer, PayloadArrived):
             raise self._failure(node, answer)
@@ -201,7 +209,8 @@ class LinksApi:
         self, node: NodeId
     ) -> tuple[RoundTrip | None, PayloadArrived | PayloadLost | None, Instant]:
         """One ping: its prediction, its answer (or why none, or None for silence), when sent."""
-        clock, sent = self._clock, self._clock.now()
+        clock = self._clock
+        sent = self._clock.now()
         trip = self._node.router.round_trip(node, sent)
         predicted = trip[1].arrive - sent if trip else 0
         wait_s = predicted / SECOND / clock.speed
@@ -237,7 +246,8 @@ class LinksApi:
         answer: PayloadArrived | PayloadLost | None,
         sent: Instant,
     ) -> PingRow:
-        measured_ms, failure = None, None
+        measured_ms = None
+        failure = None
         if isinstance(answer, PayloadArrived):
             measured_ms = self._measured_ms(answer.arrived[-1] - sent)
         else:

@@ -24,7 +24,8 @@ class MetricsCollector(Collector):
     """Reads frozen views at each scrape: nothing is counted twice, and idle costs nothing."""
 
     def __init__(self, context: DaemonContext, links: Libp2pLinks, events: EventLog) -> None:
-        self._context, self._open_links = context, links
+        self._context = context
+        self._open_links = links
         self._events = events
         self._names = context.names
         self._registry = CollectorRegistry()
@@ -43,7 +44,8 @@ class MetricsCollector(Collector):
         yield from self._power()
 
     def _node(self) -> Iterator[Metric]:
-        context, node = self._context, self._context.node
+        context = self._context
+        node = self._context.node
         identity = GaugeMetricFamily("meshd_info", "This node.", labels=("id", "name", "site"))
         identity.add_metric((context.me, node.config.name, context.site), 1.0)
         yield identity
@@ -90,7 +92,8 @@ class MetricsCollector(Collector):
         yield sizes
 
     def _packets(self) -> Iterator[Metric]:
-        context, node = self._context, self._context.node
+        context = self._context
+        node = self._context.node
         held = node.forwarder.view()
         yield _gauge("meshd_packets_held", "Packets in custody.", len(held))
         size = sum(len(custody.packet.payload) for custody in held)

@@ -22,7 +22,8 @@ class ModelsApi:
     """Any daemon of the mesh answers for a model; the one that serves it keeps and stops it."""
 
     def __init__(self, context: DaemonContext, applications: Applications) -> None:
-        self._context, self._applications = context, applications
+        self._context = context
+        self._applications = applications
 
     def served(self) -> list[ServedModel]:
         """All of the mesh, by name."""

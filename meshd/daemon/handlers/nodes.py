@@ -42,8 +42,11 @@ class NodesApi:
     """Reads frozen views of the node, between its events."""
 
     def __init__(self, context: DaemonContext, links: Libp2pLinks, events: EventLog) -> None:
-        self._context, self._node, self._names = context, context.node, context.names
-        self._links, self._events = links, events
+        self._context = context
+        self._node = context.node
+        self._names = context.names
+        self._links = links
+        self._events = events
 
     # --- this daemon ----------------------------------------------------------------------------
 
@@ -61,8 +64,11 @@ class NodesApi:
         )
 
     def status(self) -> DaemonStatus:
-        context, node = self._context, self._node
-        config, clock, now = context.config, context.clock, context.clock.now()
+        context = self._context
+        node = self._node
+        config = context.config
+        clock = context.clock
+        now = context.clock.now()
         runs = [run.state for _, run in node.scheduler.runner.view()]
         jobs = [view.row.status for view in node.scheduler.coordinator.view()]
         members = node.router.members
@@ -188,12 +194,15 @@ class NodesApi:
 
     def nodes(self) -> list[KnownNode]:
         """Every node known, with its newest load and how far it is, by name."""
-        context, node, now = self._context, self._node, self._context.clock.now()
+        context = self._context
+        node = self._node
+        now = self._context.clock.now()
         beacons = node.scheduler.loads.view(now)
         delays = node.router.peek_delays_from(context.me, now)
         rows = []
         for member, known in node.router.members.items():
-            presence, delay = known.presence, delays.get(member)
+            presence = known.presence
+            delay = delays.get(member)
             state, dark_until = self._state_of(member, now)
             sunlit, light_changes_at = sunlight_at(node, member, now)
             rows.append(

@@ -23,7 +23,8 @@ def own_supply(node: Node, now: Instant) -> PowerStatus | None:
     supply = node.scheduler.runner.supply
     if not isinstance(supply, SolarSupply):
         return None
-    craft, state = supply.craft, supply.view(now)
+    craft = supply.craft
+    state = supply.view(now)
     sunlit, light_changes_at = _light(supply.light(), now)
     return PowerStatus(
         craft=craft.name,
@@ -38,7 +39,8 @@ def own_supply(node: Node, now: Instant) -> PowerStatus | None:
 
 def sunlight_at(node: Node, other: NodeId, now: Instant) -> tuple[bool | None, str | None]:
     """Whether another node is in sunlight, by the plan, and until when; None for no satellite."""
-    site, plan = node.router.site(other), node.router.plan
+    site = node.router.site(other)
+    plan = node.router.plan
     flies = plan is not None and site is not None and plan.kinds[site] == "satellite"
     light = sunlight_at_node(node.router, other) if flies else None
     return (None, None) if light is None else _light(light, now)

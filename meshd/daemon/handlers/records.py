@@ -29,7 +29,9 @@ class RecordsApi:
     """Gives signed records to gossip, and bootstrap addresses to the node."""
 
     def __init__(self, context: DaemonContext) -> None:
-        self._context, self._node, self._driver = context, context.node, context.driver
+        self._context = context
+        self._node = context.node
+        self._driver = context.driver
 
     async def load(self, request: RecordsRequest) -> RecordsAnswer:
         """Take what an operator has signed, as if a neighbour had sent it.
@@ -84,7 +86,8 @@ class RecordsApi:
 
         Raises the codes of an address, or "bootstrap-full".
         """
-        address, wanted = request.address, request.wanted
+        address = request.address
+        wanted = request.wanted
         known = dict(self._node.bootstrap.view())
         if wanted:
             node, address = validate_address(address)

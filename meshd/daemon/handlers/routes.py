@@ -77,8 +77,11 @@ class RoutesApi:
     """Answers from the plan at hand; for other times it has one built, in a thread."""
 
     def __init__(self, context: DaemonContext) -> None:
-        self._clock, self._names, self._site = context.clock, context.names, context.site
-        self._node, self._source = context.node, context.plan_source
+        self._clock = context.clock
+        self._names = context.names
+        self._site = context.site
+        self._node = context.node
+        self._source = context.plan_source
         self._building = trio.Lock()
         """One plan or timeline at a time: each takes a processor and memory."""
 
@@ -133,7 +136,8 @@ class RoutesApi:
     def _contact(
         self, plan: ContactPlan, site: int, contact: Contact, at: Instant, now: Instant
     ) -> PredictedContact:
-        router, peer = self._node.router, contact.peer
+        router = self._node.router
+        peer = contact.peer
         light = plan.light_time_ns(site, peer, at)
         node = router.node_at(peer) if plan is router.plan else None
         up = node is not None and self._node.neighbours.ready_link(node) is not None
@@ -151,7 +155,8 @@ class RoutesApi:
 
     async def region(self, request: RegionQuery) -> RegionAnswer:
         """The satellites over a region from now on, with their nodes. Raises as `RegionQuery`."""
-        source, now = self._source, self._clock.now()
+        source = self._source
+        now = self._clock.now()
         if source is None:
             raise NotFound("no-sky", "this daemon knows no orbits: start it with --constellation")
         async with self._building:
@@ -195,7 +200,9 @@ class RoutesApi:
         window = at, at + query.window_ns()
 
         def answer(view: PlanView) -> JsonObject:
-            plan, (a, b), geometry_at = view.plan, view.sites, view.geometry_at
+            plan = view.plan
+            (a, b) = view.sites
+            geometry_at = view.geometry_at
             if query.timeline:
                 found = answer_timeline(plan, (a, b), window, query, geometry_at, _check_cancelled)
                 return found.answer | {"basis": view.basis}
@@ -210,13 +217,15 @@ class RoutesApi:
 
         Between members only over sites where nodes are, and without links that are down.
         """
-        router, source = self._node.router, await self._source_at(window[0])
+        router = self._node.router
+        source = await self._source_at(window[0])
         plan = await self._plan(*window)
         sites = tuple(self._site_at(plan, end) for end in ends)
         digest = source.sky.digest if source else plan.sky_digest
         is_current = router.plan is not None and digest == router.plan.sky_digest
         members = is_current and None not in map(router.node_at, sites)
-        overlay, now = router.overlay if members else EMPTY, self._clock.now()
+        overlay = router.overlay if members else EMPTY
+        now = self._clock.now()
 
         def work() -> T:
             usable = without_failures(plan, overlay, now) if sites else plan
@@ -256,7 +265,8 @@ class RoutesApi:
             return plan.index_of(self._names.site_of(self._names.find(text)))
 
     def _route_of_nodes(self, source: NodeId, target: NodeId, at: Instant) -> JsonObject:
-        router, name = self._node.router, self._names.name_of
+        router = self._node.router
+        name = self._names.name_of
         there = router.predict(source, target, at)
         back = router.predict(target, source, there.arrive) if there else None
         if there is None or back is None:
@@ -286,9 +296,11 @@ class RoutesApi:
 
     def _valid_until(self, route: Prediction) -> Instant | None:
         """When the first contact of the path ends; None for a path of standing links."""
-        router, ends = self._node.router, []
+        router = self._node.router
+        ends = []
         for node, leg in zip(route.path, route.hops, strict=False):
-            a, b = router.site(node), router.site(leg.node)
+            a = router.site(node)
+            b = router.site(leg.node)
             if router.plan is not None and a is not None and b is not None:
                 contact = router.plan.open_contact(a, b, leg.depart)
                 ends += [contact.finish] if contact else []
@@ -296,8 +308,10 @@ class RoutesApi:
 
     def _why_no_route(self, source: NodeId, target: NodeId, at: Instant) -> str:
         """Why there is no route between two members now."""
-        router, name = self._node.router, self._names.name_of
-        a, b = router.site(source), router.site(target)
+        router = self._node.router
+        name = self._names.name_of
+        a = router.site(source)
+        b = router.site(target)
         if router.plan is None or a is None or b is None:
             return f"no chain of links that are up joins {name(source)} and {name(target)}"
         if (rule := rule_of(router.plan)) is not None:
@@ -312,7 +326,8 @@ class RoutesApi:
 
         By the elements that count when the span begins.
         """
-        plan, source = self._node.router.plan, await self._source_at(start)
+        plan = self._node.router.plan
+        source = await self._source_at(start)
         same_sky = plan is not None and (
             source is None or (plan.sky_digest, plan.policy_code) == source.ids
         )
@@ -349,13 +364,16 @@ class ForwardingTableCache:
     """
 
     def __init__(self, context: DaemonContext) -> None:
-        self._clock, self._names, self._router = context.clock, context.names, context.node.router
+        self._clock = context.clock
+        self._names = context.names
+        self._router = context.node.router
         self._newest: tuple[TableRequest, ForwardingTable] | None = None
         self._working = trio.Lock()
 
     async def table(self) -> TableAnswer:
         """The table of now, by name."""
-        table, name = await self._current(), self._names.name_of
+        table = await self._current()
+        name = self._names.name_of
         entries = [
             TableEntry(
                 to=name(entry.destination),
@@ -381,7 +399,8 @@ class ForwardingTableCache:
 
     async def _current(self) -> ForwardingTable:
         async with self._working:
-            now, request = self._clock.now(), self._router.table_request()
+            now = self._clock.now()
+            request = self._router.table_request()
             if self._newest is not None:
                 known, table = self._newest
                 if request.same_as(known) and table.at <= now < table.at + VALID_NS:

@@ -42,17 +42,25 @@ class SceneApi:
     """Reads views between events. While nobody asks, only the work log costs anything."""
 
     def __init__(self, context: DaemonContext, routes: RoutesApi, events: EventLog) -> None:
-        self._context, self._routes, self._events = context, routes, events
-        self._node, self._router = context.node, context.node.router
+        self._context = context
+        self._routes = routes
+        self._events = events
+        self._node = context.node
+        self._router = context.node.router
         self.work = WorkLog(context)
         self._counted: tuple[Instant, dict[tuple[NodeId, NodeId, LinkId], int]] = (0, {})
         self._rates: dict[tuple[NodeId, NodeId], float] = {}
 
     def scene(self, request: SceneRequest) -> SceneUpdate:
-        context, plan, keys = self._context, self._router.plan, self._keys()
-        now, config, history = context.clock.now(), context.config, self.work.history()
+        context = self._context
+        plan = self._router.plan
+        keys = self._keys()
+        now = context.clock.now()
+        config = context.config
+        history = self.work.history()
         bars = history.since(request.shards)
-        has_more, bars = len(bars) > BARS_AT_ONCE, bars[:BARS_AT_ONCE]
+        has_more = len(bars) > BARS_AT_ONCE
+        bars = bars[:BARS_AT_ONCE]
         events, count = self._events.marks_since(request.events)
         faults = sorted(sorted(keys.get(n, n) for n in ends) for ends in context.laboratory.faults)
         return SceneUpdate(
@@ -75,7 +83,8 @@ class SceneApi:
 
     def _keys(self) -> dict[NodeId, str]:
         """A name that several have, or that is a site's, gets the end of the id."""
-        router, plan = self._router, self._router.plan
+        router = self._router
+        plan = self._router.plan
         keys = {node: member.presence.site for node, member in router.members.items()}
         placeless = {node: router.name_of(node) for node in keys if router.site(node) is None}
         counts = Counter(placeless.values())
@@ -85,14 +94,16 @@ class SceneApi:
         return keys
 
     def _suggested(self, keys: dict[NodeId, str]) -> list[tuple[str, str]]:
-        source, me = self._context.plan_source, keys.get(self._context.me, "")
+        source = self._context.plan_source
+        me = keys.get(self._context.me, "")
         places = [station.name for station in source.sky.stations] if source else []
         places = places if places[1:] else [me, *places, *sorted(keys.values())]
         first = me if me in places else places[0]
         return [(first, other) for other in dict.fromkeys(places) if other != first][:ROUTES_SHOWN]
 
     def _nodes(self, keys: dict[NodeId, str], now: Instant) -> Iterator[SceneNode]:
-        membership, beacons = self._node.membership, self._node.scheduler.loads.view(now)
+        membership = self._node.membership
+        beacons = self._node.scheduler.loads.view(now)
         for node, key in keys.items():
             row = SceneNode(
                 key, membership.verdict(node) or "alive", self._router.name_of(node), node
@@ -103,7 +114,8 @@ class SceneApi:
                 self._add_own_load(row, now)
             elif node in beacons:
                 beacon = beacons[node][0]
-                row.slots, row.used = beacon.slots, beacon.running
+                row.slots = beacon.slots
+                row.used = beacon.running
                 row.allocated = beacon.running + beacon.queued
                 if beacon.power is not None:
                     row.reserve = beacon.power.charge / 100
@@ -112,7 +124,8 @@ class SceneApi:
 
     def _add_own_load(self, row: SceneNode, now: Instant) -> None:
         states = Counter(run.state for run in self._node.scheduler.runner.held.values())
-        row.slots, row.used = self._context.config.slots, states[RunState.RUNNING]
+        row.slots = self._context.config.slots
+        row.used = states[RunState.RUNNING]
         row.allocated = row.used + states[RunState.QUEUED] + states[RunState.FETCHING]
         if power := own_supply(self._node, now):
             row.charge = round(power.charge, 2)
@@ -125,12 +138,14 @@ class SceneApi:
             a, b = sorted(keys.get(node, node) for node in ends)
             return links.setdefault((a, b), SceneLink(a, b))
 
-        overlay, neighbours = self._router.overlay, self._node.neighbours
+        overlay = self._router.overlay
+        neighbours = self._node.neighbours
         node_at = {vertex: node for node, vertex in self._router.node_index.vertex.items()}
         for vertex, peers in overlay.standing.items():
             for peer, delay_ns in peers:
                 row = link(node_at[vertex], node_at[peer])
-                row.standing, row.rtt_ms = True, round(2 * delay_ns / MILLISECOND, 1)
+                row.standing = True
+                row.rtt_ms = round(2 * delay_ns / MILLISECOND, 1)
         for a, b in overlay.dead:
             link(node_at[a], node_at[b]).failed = True
         for each in neighbours.view():
@@ -142,7 +157,8 @@ class SceneApi:
 
     def _traffic(self) -> dict[tuple[NodeId, NodeId], float]:
         """Bytes a real second on the links of this process, since the last look of any page."""
-        now, (then, before) = self._context.clock.real(), self._counted
+        now = self._context.clock.real()
+        (then, before) = self._counted
         if abs(now - then) > SECOND // 2:
             counts = {
                 (node, info.node, info.link): info.bytes_in + info.bytes_out
@@ -165,7 +181,8 @@ class SceneApi:
         )
 
     async def route(self, request: PairRequest) -> SceneRoute:
-        ends, window = (request.a, request.b), request.frame
+        ends = (request.a, request.b)
+        window = request.frame
         if route := self._over_standing_links(request):
             return route
         return await self._routes.with_plan(
@@ -178,11 +195,14 @@ class SceneApi:
 
     def _over_standing_links(self, request: PairRequest) -> SceneRoute | None:
         """The route of now between two nodes, unless it is one that the plan predicts."""
-        router, keys, now = self._router, self._keys(), self._context.clock.now()
+        router = self._router
+        keys = self._keys()
+        now = self._context.clock.now()
         nodes = {key: node for node, key in keys.items()}
         if request.a not in nodes or request.b not in nodes:
             return None
-        a, b = nodes[request.a], nodes[request.b]
+        a = nodes[request.a]
+        b = nodes[request.b]
         there = router.predict(a, b, now)
         back = router.predict(b, a, there.arrive) if there else None
         vertices = (router.node_index.vertex[node] for node in (there.path if there else ()))
@@ -194,7 +214,8 @@ class SceneApi:
             begin_s, finish_s, [], None, None, "no chain of links that are up joins them"
         )
         if there is not None and back is not None:
-            span.path, span.why = [keys.get(node, node) for node in there.path], ""
+            span.path = [keys.get(node, node) for node in there.path]
+            span.why = ""
             span.rtt_ms = span.rtt_end_ms = (back.arrive - now) / MILLISECOND
         return SceneRoute([span], "standing")
 

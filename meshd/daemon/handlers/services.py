@@ -42,7 +42,9 @@ class ServicesApi:
 
     def __init__(self, context: DaemonContext, models: ModelsApi) -> None:
         self._models = models
-        self._context, self._driver, self._names = context, context.driver, context.names
+        self._context = context
+        self._driver = context.driver
+        self._names = context.names
 
     def all(self) -> list[ServiceSummary]:
         """Every service that was started here, served models included, by name."""
@@ -62,7 +64,9 @@ class ServicesApi:
         """Keep a program going. Raises InputError "bad-service", MeshError "service-exists" or
         "services-full", and what a job is refused with.
         """
-        name, every_s, services = request.service, request.every_s, self._services()
+        name = request.service
+        every_s = request.every_s
+        services = self._services()
         self._context.check_store()
         if not _NAME.fullmatch(name):
             message = f"{name!r} is no name of a service (1 to 24 of a-z, 0-9 and -)"
@@ -110,7 +114,8 @@ class ServicesApi:
                 raise MeshError(code, f"{service} fails when it is asked that ({code})")
             if note.code != "service-answered":
                 raise MeshError(note.code, f"{service} has too many requests already")
-            state, turn = self._find(service).row.state, note.fields["turn"]
+            state = self._find(service).row.state
+            turn = note.fields["turn"]
             assert state is not None and isinstance(turn, int)
             return ServiceAnswer(service=service, turn=turn, state=state, text=self._text(state))
         raise self._silence(service, request.wait_s)
@@ -144,8 +149,10 @@ class ServicesApi:
     # --- answers --------------------------------------------------------------------------------
 
     def _summary(self, service: Service) -> ServiceSummary:
-        row, name_of = service.row, self._names.name_of
-        region, standby = row.spec.placement.region, service.standby
+        row = service.row
+        name_of = self._names.name_of
+        region = row.spec.placement.region
+        standby = service.standby
         return ServiceSummary(
             service=service.name,
             status="stopped" if row.stopped else "running",
@@ -190,14 +197,16 @@ class ServicesApi:
 
     def _diagnosis(self, service: Service) -> str:
         """Why it does not get on, for people; "" while it does."""
-        row, now = service.row, self._context.clock.now()
+        row = service.row
+        now = self._context.clock.now()
         if row.stopped:
             return ""
         if service.code:
             return f"its last turn came to nothing ({service.code})"
         if row.job is not None or service.due_at > now:
             return ""
-        region, plan = row.spec.placement.region, self._context.node.router.plan
+        region = row.spec.placement.region
+        plan = self._context.node.router.plan
         if region is None or plan is None or plan.trajectory is None:
             return "no node takes its next turn"
         return self._next_pass(plan, coverage_of(plan, region), now)

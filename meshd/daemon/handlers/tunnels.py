@@ -31,7 +31,8 @@ class TunnelsApi:
     """Offered on the control socket alone: it opens sockets as the daemon's user."""
 
     def __init__(self, context: DaemonContext, applications: Applications) -> None:
-        self._context, self._applications = context, applications
+        self._context = context
+        self._applications = applications
 
     def exposed(self) -> list[ExposedTarget]:
         name_of = self._context.names.name_of

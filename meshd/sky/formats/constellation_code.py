@@ -41,7 +41,8 @@ def parse_code(code: str) -> tuple[Shell, ...]:
 
 
 def _shell(name: str, part: str, match: re.Match[str]) -> Shell:
-    total, planes = int(match["total"]), int(match["planes"])
+    total = int(match["total"])
+    planes = int(match["planes"])
     if planes == 0 or total == 0 or total % planes:
         raise InputError("bad-code", f"{total} satellites do not fill {planes} planes evenly")
     orbit = [_number(word) for word in match["orbit"].split("/")]

@@ -137,7 +137,8 @@ def consistency_warnings(folder: HypatiaFolder) -> list[str]:
 
 def _other_altitudes(folder: HypatiaFolder) -> Iterator[tuple[str, float]]:
     """Altitudes that a folder states and its mean motions contradict."""
-    longest_m, elements = dict(folder.limits).get("max_isl_length_m", 0.0), folder.catalog.elements
+    longest_m = dict(folder.limits).get("max_isl_length_m", 0.0)
+    elements = folder.catalog.elements
     # Hypatia's longest laser grazes the atmosphere at 80 km. A shorter limit says nothing.
     reach_km = math.hypot(longest_m / 2_000, _RADIUS_KM + 80.0) - _RADIUS_KM
     if reach_km > max(map(_altitude_km, elements)) + _ALTITUDES_APART_KM:
@@ -159,7 +160,8 @@ def _satellites(text: str) -> tuple[int, int, Catalog]:
     words = head.split()
     if len(words) != 2 or not all(word.isascii() and word.isdigit() for word in words):
         raise InputError("bad-hypatia", f"{SATELLITES} line 1: not planes and slots: {head!r}")
-    planes, slots = int(words[0]), int(words[1])
+    planes = int(words[0])
+    slots = int(words[1])
     catalog = parse_tle(rest)
     if catalog.refused:
         first = catalog.refused[0]

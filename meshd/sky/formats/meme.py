@@ -55,7 +55,8 @@ def parse_operator(text: str, file: str) -> Tabulated:
             refused.append(RejectedEntry(number, name, "bad-number", f"not a state: {error}"))
     if not rows:
         raise InputError("empty-ephemeris", "no state in this file")
-    instants, states = np.array(times, dtype=np.int64), np.array(rows, dtype=np.float64)
+    instants = np.array(times, dtype=np.int64)
+    states = np.array(rows, dtype=np.float64)
     check_table(instants, states)
     digest = hashlib.sha256(name.encode() + instants.tobytes() + states.tobytes()).hexdigest()
     turned = np.hstack(to_teme("EME2000", instants, states[:, :3], states[:, 3:]))
@@ -83,7 +84,9 @@ def _instant(stamp: str, days: dict[str, Instant]) -> Instant:
     clock = _CLOCK.fullmatch(stamp, 7)
     if clock is None:
         raise ValueError(f"{stamp!r} is no time")
-    hour, minute, second = int(clock[1]), int(clock[2]), int(clock[3])
+    hour = int(clock[1])
+    minute = int(clock[2])
+    second = int(clock[3])
     if hour > 23 or minute > 59 or second > 60 or stamp[7:13] == "235960":
         raise ValueError(f"{stamp!r} is no time")
     part = int((clock[4] or "").ljust(9, "0"))

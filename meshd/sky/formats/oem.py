@@ -57,7 +57,8 @@ def parse_oem_xml(text: str) -> Tabulated:
 
 
 def _tables(blocks: Iterable[Block]) -> Tabulated:
-    segments, refused = [], []
+    segments = []
+    refused = []
     for block in blocks:
         at = [block.line]
         refused += _drop_leap_seconds(block)
@@ -76,7 +77,8 @@ def _drop_leap_seconds(block: Block) -> list[RejectedEntry]:
     """Instants count no leap second, so its states would collide with those of the next."""
     lines = [number for number, row in block.rows if "23:59:60" in row]
     block.rows = [row for row in block.rows if row[0] not in lines] if lines else block.rows
-    name, reason = block.meta.get("OBJECT_NAME", ""), "a state in a leap second is left out"
+    name = block.meta.get("OBJECT_NAME", "")
+    reason = "a state in a leap second is left out"
     return [RejectedEntry(line, name, "bad-time", reason) for line in lines]
 
 
@@ -101,7 +103,8 @@ def _text_blocks(text: str) -> Iterator[Block]:
         if line == "META_START":
             if block is not None:
                 yield block
-            block, skipping = Block(number), False
+            block = Block(number)
+            skipping = False
         elif line in ("COVARIANCE_START", "COVARIANCE_STOP"):
             skipping = line.endswith("START")
         elif block is None and line[:4].isdigit():
@@ -155,7 +158,8 @@ class _XmlBlocks(ContentHandler):
         self._text.append(content)
 
     def endElement(self, name: str) -> None:
-        value, self._text = "".join(self._text).strip(), []
+        value = "".join(self._text).strip()
+        self._text = []
         match name.rpartition(":")[2]:
             case "metadata":
                 self._fields = None
@@ -182,16 +186,19 @@ def _segment(block: Block, at: list[int]) -> Segment:
     if meta.get("CENTER_NAME", "EARTH").upper() != "EARTH":
         raise InputError("bad-oem", f"an orbit around {meta['CENTER_NAME']} is none of ours")
     method, degree = _interpolation(meta)
-    times, rows = [], []
+    times = []
+    rows = []
     for number, line in block.rows:
         at[0] = number
         time, state = _row(line)
         times.append(time)
         rows.append(state)
     at[0] = block.line
-    written, states = np.array(times, dtype=np.int64), np.array(rows, dtype=np.float64)
+    written = np.array(times, dtype=np.int64)
+    states = np.array(rows, dtype=np.float64)
     check_table(written, states.reshape(-1, 6))
-    system, frame = meta["TIME_SYSTEM"], meta["REF_FRAME"]
+    system = meta["TIME_SYSTEM"]
+    frame = meta["REF_FRAME"]
     instants = to_utc(system, written)
     positions, velocities = to_teme(frame, instants, states[:, :3], states[:, 3:])
     ends = [_time_of(meta, "START", written[0]), _time_of(meta, "STOP", written[-1])]

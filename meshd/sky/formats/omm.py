@@ -99,13 +99,18 @@ def _catalog(messages: Iterable[Message], place: str = "") -> Catalog:
 def _json_messages(text: str) -> Iterator[Message]:
     """Each object by itself, so that its line is known: of lists, or one after another."""
     decoder = json.JSONDecoder()
-    at, line, counted, listed = 0, 1, 0, False
+    at = 0
+    line = 1
+    counted = 0
+    listed = False
     try:
         while (at := _past_space(text, at)) < len(text) or listed:
             if text.startswith("]" if listed else "[", at):
-                at, listed = at + 1, not listed
+                at = at + 1
+                listed = not listed
                 continue
-            line, counted = line + text.count("\n", counted, at), at
+            line = line + text.count("\n", counted, at)
+            counted = at
             fields, at = decoder.raw_decode(text, at)
             yield from ((line, each) for each in _unwrapped(fields))
             at = _past_space(text, at)
@@ -153,7 +158,8 @@ class _XmlMessages(ContentHandler):
         self._text.append(content)
 
     def endElement(self, name: str) -> None:
-        value, self._text = "".join(self._text).strip(), []
+        value = "".join(self._text).strip()
+        self._text = []
         if value and self.messages:
             self.messages[-1][1][name.rpartition(":")[2]] = value
 
@@ -172,7 +178,8 @@ def _kvn_messages(text: str) -> Iterator[Message]:
         if key == "CCSDS_OMM_VERS" or (key in ("OBJECT_NAME", "EPOCH") and key in fields):
             if fields:
                 yield begin, fields
-            fields, begin = {}, at
+            fields = {}
+            begin = at
         begin = begin or at
         fields[key] = value
     if fields:

@@ -116,7 +116,9 @@ class _Refusal(Exception):
 
     def __init__(self, offset: int, code: str, reason: str) -> None:
         super().__init__(reason)
-        self.offset, self.code, self.reason = offset, code, reason
+        self.offset = offset
+        self.code = code
+        self.reason = reason
 
 
 @dataclass(frozen=True, slots=True)
@@ -133,7 +135,8 @@ class _Set:
             raise _Refusal(
                 0, "bad-elements", f"ephemeris type {self.line1[62]} is not SGP4's (4 is SGP4-XP)"
             )
-        number1, number2 = _number(self.line1, 0), _number(self.line2, 1)
+        number1 = _number(self.line1, 0)
+        number2 = _number(self.line2, 1)
         if number1 != number2:
             raise _Refusal(1, "line-mismatch", f"line 1 is of {number1}, line 2 of {number2}")
         try:
@@ -162,7 +165,10 @@ class _Set:
 
 def _sets(text: str) -> Iterator[_Set | RejectedEntry]:
     """Pair the lines up: an optional name, a line 1, a line 2. Titles may stand above the first."""
-    name, name_at, first, first_at = "", 0, "", 0
+    name = ""
+    name_at = 0
+    first = ""
+    first_at = 0
     for at, line in (*_lines(text), (0, "")):
         if first:
             is_pair = line.startswith("2 ")
@@ -173,11 +179,13 @@ def _sets(text: str) -> Iterator[_Set | RejectedEntry]:
                     first_at, name, "no-second-line", "line 1 has no line 2 after it"
                 )
             )
-            name, first = "", ""
+            name = ""
+            first = ""
             if is_pair:
                 continue
         if line.startswith("1 "):
-            first, first_at = line, at
+            first = line
+            first_at = at
         elif line.startswith("2 ") or len(_DIGIT.findall(line)) > _NAME_DIGITS_MAX:
             reason = (
                 "line 2 has no line 1 before it"
@@ -189,7 +197,8 @@ def _sets(text: str) -> Iterator[_Set | RejectedEntry]:
         else:
             if name and first_at:
                 yield RejectedEntry(name_at, name, "stray-line", "no elements follow this line")
-            name, name_at = line.removeprefix("0 ").strip(), at
+            name = line.removeprefix("0 ").strip()
+            name_at = at
 
 
 def _lines(text: str) -> Iterator[tuple[int, str]]:
@@ -208,7 +217,8 @@ def _check_line(offset: int, line: str) -> None:
         )
     if not line.isascii():
         raise _Refusal(offset, "bad-number", "a TLE line is plain ASCII")
-    stated, counted = line[_LINE_LENGTH - 1], checksum(line)
+    stated = line[_LINE_LENGTH - 1]
+    counted = checksum(line)
     if stated != str(counted):
         raise _Refusal(
             offset, "bad-checksum", f"checksum is {stated!r}, the columns add up to {counted}"

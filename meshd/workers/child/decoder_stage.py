@@ -26,7 +26,8 @@ class DecoderStage:
     """The daemon knows how many tokens each cache holds, and frees it."""
 
     def __init__(self, session: Any, context: int) -> None:
-        self._session, self._context = session, context
+        self._session = session
+        self._context = context
         self._inputs = {node.name: node for node in session.get_inputs()}
         self._cache_names = [name for name in self._inputs if name.startswith("past.")]
         if not self._cache_names:
@@ -44,13 +45,15 @@ class DecoderStage:
             output = self._run(step, end)
         except REFUSALS as error:
             raise MeshError("bad-input", f"a stage cannot run this step: {error}"[:500]) from None
-        data, tokens = b"", tuple[int, ...]()
+        data = b""
+        tokens = tuple[int, ...]()
         if self._output != "logits":
             data = output.tobytes()
         elif step.sampling is not None:
             tokens = (draw(output.reshape(-1), step.sampling, end),)
         compute_ns = time.perf_counter_ns() - began
-        rows, count = b"", 0
+        rows = b""
+        count = 0
         if step.copy_from is not None:
             cache = self._caches[step.session][0]
             count = min(end - step.copy_from, max(1, COPY_BYTES_MAX // cache[..., 0, :].nbytes))

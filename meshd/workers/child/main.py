@@ -77,7 +77,8 @@ class Worker:
 
     def run(self, assignment: Assignment) -> ShardFinished:
         """Run a shard and report its end. What is raised past here is a crash."""
-        shard, output = assignment.shard, Path(assignment.output)
+        shard = assignment.shard
+        output = Path(assignment.output)
         blobs = ShardBlobs(assignment.files, shard.options.parts)
         begun = time.perf_counter_ns()
         finished = ShardFinished(shard.run, "ok")
@@ -86,7 +87,8 @@ class Worker:
                 finished = self._run_model(assignment, blobs)
             else:
                 self._run_program(shard, blobs, output)
-            size, data = output.stat().st_size, None
+            size = output.stat().st_size
+            data = None
             if assignment.inline and size <= min(PUSHED_BYTES_MAX, shard.output_bytes_max):
                 data = output.read_bytes()
                 output.unlink()
@@ -103,8 +105,10 @@ class Worker:
         return finished
 
     def _run_model(self, assignment: Assignment, blobs: ShardBlobs) -> ShardFinished:
-        shard, folder = assignment.shard, self._run_folder.folder
-        model, wanted = shard.model, shard.options.accelerator
+        shard = assignment.shard
+        folder = self._run_folder.folder
+        model = shard.model
+        wanted = shard.options.accelerator
         if model is None or not shard.inputs:
             raise MeshError("bad-input", "an onnx shard needs a model and an input")
 

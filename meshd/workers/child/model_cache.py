@@ -16,7 +16,8 @@ class ModelCache(Generic[T]):
     """The least recently used goes first."""
 
     def __init__(self, models_max: int = MODELS_MAX, bytes_max: int = BYTES_MAX) -> None:
-        self.models_max, self.bytes_max = models_max, bytes_max
+        self.models_max = models_max
+        self.bytes_max = bytes_max
         self._models: dict[Hashable, tuple[T, int]] = {}
 
     def __contains__(self, key: object) -> bool:

@@ -106,7 +106,8 @@ def working_accelerators() -> list[str]:
     text = (
         '<ir_version: 8, opset_import: ["": 13]> probe (float[1] x) => (float[1] y) {y = Relu(x)}'
     )
-    model, working = parser.parse_model(text).SerializeToString(), []
+    model = parser.parse_model(text).SerializeToString()
+    working = []
     for accelerator in _providers():
         with suppress(MeshError):
             load_session(model, accelerator)

@@ -63,7 +63,8 @@ class _Resident:
 
     def _open(self, call: OpenModel) -> Reply:
         """Each kind imports its own libraries: a satellite needs no tokenizer."""
-        self._memory_bytes, path = call.memory_bytes, Path(call.path)
+        self._memory_bytes = call.memory_bytes
+        path = Path(call.path)
         if call.kind == "vocabulary":
             from meshd.workers.child.chat_text import ChatText
 
@@ -86,7 +87,8 @@ class _Resident:
 
 def main() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    resident, reader = _Resident(), DelimitedReader(CALL_BYTES_MAX)
+    resident = _Resident()
+    reader = DelimitedReader(CALL_BYTES_MAX)
     calls: msgspec.msgpack.Decoder[Call] = msgspec.msgpack.Decoder(Call)
     with socket.socket(fileno=0) as channel, suppress(ConnectionError):
         channel.setblocking(True)

@@ -16,7 +16,8 @@ _PART_VALUES = 65_536
 
 def sketch_of(arrays: Mapping[str, Array]) -> Sketch | None:
     """None where there are too many arrays: then outputs must be equal."""
-    exact, sketches = hashlib.blake2b(digest_size=16), []
+    exact = hashlib.blake2b(digest_size=16)
+    sketches = []
     for name, array in arrays.items():
         exact.update(f"{name}\0{array.dtype.newbyteorder('<').str}\0{array.shape}\0".encode())
         if array.dtype.kind not in "fc":
@@ -28,7 +29,8 @@ def sketch_of(arrays: Mapping[str, Array]) -> Sketch | None:
 
 
 def _sketched(values: NDArray[np.float64], exact: hashlib.blake2b) -> ArraySketch:
-    sums, squares = np.zeros(SUMS), 0.0
+    sums = np.zeros(SUMS)
+    squares = 0.0
     for begin in range(0, values.size, _PART_VALUES):
         part = values[begin : begin + _PART_VALUES]
         odd = np.flatnonzero(~np.isfinite(part))

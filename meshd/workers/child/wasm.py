@@ -31,7 +31,9 @@ _T = TypeVar("_T")
 
 PROGRAM = "main.wasm"
 _INSTANCES_MAX = 1  # a module of WASI's preview 1 makes no others
-_MEMORIES_MAX, _TABLES_MAX, _ELEMENTS_MAX = 4, 16, 1 << 20
+_MEMORIES_MAX = 4
+_TABLES_MAX = 16
+_ELEMENTS_MAX = 1 << 20
 _LINE_CHARS_MAX = 500
 _HEAD = b"\0asm\x01\0\0\0"
 _COMPONENT_HEAD = b"\0asm\x0d\0\x01\0"
@@ -42,7 +44,9 @@ _NO_RUN = (
     "it is a component (WASI preview 2) that exports no wasi:cli/run: build a program with a main "
     "function, for the target wasm32-wasip2 or wasm32-wasip1"
 )
-_TYPES, _IMPORTS, _EXPORTS = 1, 2, 7
+_TYPES = 1
+_IMPORTS = 2
+_EXPORTS = 7
 _START = b"\x06_start\0"
 """Its entry among the exports: the length of the name, the name, and the code of a function."""
 _NO_START = 'it exports no function "_start": it is no WASI command'
@@ -90,7 +94,8 @@ class _Alarm:
             deadline = time.monotonic() + seconds
             if deadline < self._deadline:
                 self._changed.notify()
-            self._deadline, self._engine = deadline, engine
+            self._deadline = deadline
+            self._engine = engine
 
     def cancel(self) -> None:
         with self._changed:
