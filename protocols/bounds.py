@@ -51,7 +51,7 @@ RECORDS_MAX = 256
 ADDRESSES_MAX = 8
 LABELS_MAX = 16
 STANDING_MAX = 256
-DOUBTS_MAX = 256
+SUSPICIONS_MAX = 256
 TLE_LINE_MAX = 80
 SPEED_MIN = 0.001
 SPEED_MAX = 1_000_000.0
@@ -81,7 +81,7 @@ ROW_BYTES_MAX = 65_536
 PARTS_MAX = 64
 """Messages for one state of a job's record."""
 
-SAID_MAX = 4_096
+STDERR_CHARACTERS_MAX = 4_096
 """Characters of standard error in one message."""
 
 Node_: TypeAlias = Annotated[NodeId, Meta(min_length=1, max_length=64)]

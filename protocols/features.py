@@ -23,7 +23,7 @@ SKY_RULES_2 = "sky-rules.2"
 WORKERS_2 = "workers.2"
 """It runs programs sent along, WASI components, and models with external weights or maps."""
 
-BUNDLES = "bundles"
+SHARD_BATCHES = "bundles"
 """It reports tiny shards together, and checks receipts that share a signature."""
 
 STREAMS = "streams"
@@ -54,7 +54,7 @@ NODE_FEATURES = (
     CARRY,
     SKY_RULES_2,
     WORKERS_2,
-    BUNDLES,
+    SHARD_BATCHES,
     *sorted({f"job.{name}" for part in JOB_PARTS for name in _added_fields(part)}),
 )
 """Those of this release."""

@@ -16,10 +16,10 @@ from protocols.bounds import (
     BID_SLOTS_MAX,
     BLOB_BYTES_MAX,
     INPUTS_MAX,
-    SAID_MAX,
     SHARDS_RENEWED_MAX,
     SPEED_MAX,
     SPEED_MIN,
+    STDERR_CHARACTERS_MAX,
     Cid_,
     Code,
     Count,
@@ -206,7 +206,7 @@ class LogOutput(LastFieldOptional, frozen=True, tag="said"):
     job: Job_
     shard: ShardIndex
     epoch: Epoch
-    text: Annotated[str, Meta(max_length=SAID_MAX)]
+    text: Annotated[str, Meta(max_length=STDERR_CHARACTERS_MAX)]
     stdout_offset: Count | None = None
     """The text is standard output instead, from this byte on, as Latin-1."""
 

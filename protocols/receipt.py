@@ -20,11 +20,11 @@ from protocols.record import Signer, Verifier
 DOMAIN = b"meshd/receipt/1\n"
 """Signed in front of the receipt, so that no other signed message can pass for one."""
 
-BUNDLE_DOMAIN = b"meshd/receipts/1\n"
+BATCH_DOMAIN = b"meshd/receipts/1\n"
 """The same in front of the root of a Merkle tree of receipts."""
 
 RECEIPT_BYTES_MAX = 512
-BUNDLE_SHARDS_MAX = 32
+BATCH_SHARDS_MAX = 32
 _HASH_BYTES = 32
 
 Joules = Annotated[float, Meta(ge=0, le=1e15)]
@@ -70,7 +70,7 @@ def sign_receipt(receipt: WorkReceipt, signer: Signer) -> SignedReceipt:
     return SignedReceipt(data, signer(DOMAIN + data))
 
 
-def sign_bundle(receipts: Sequence[WorkReceipt], signer: Signer) -> list[SignedReceipt]:
+def sign_batch(receipts: Sequence[WorkReceipt], signer: Signer) -> list[SignedReceipt]:
     """One signature for all; each receipt can still be checked without the others."""
     depth = (len(receipts) - 1).bit_length()
     if not depth:
@@ -81,7 +81,7 @@ def sign_bundle(receipts: Sequence[WorkReceipt], signer: Signer) -> list[SignedR
     for height in range(depth):
         data = [each + level[number >> height ^ 1] for number, each in enumerate(data)]
         level = list(map(_parent, level[::2], level[1::2]))
-    signature = signer(BUNDLE_DOMAIN + level[0])
+    signature = signer(BATCH_DOMAIN + level[0])
     return [SignedReceipt(each, signature) for each in data]
 
 
@@ -108,4 +108,4 @@ def is_genuine(signed: SignedReceipt, receipt: WorkReceipt, verifier: Verifier) 
         return verifier(receipt.node, DOMAIN + signed.receipt, signed.signature)
     siblings = (proof[at : at + _HASH_BYTES] for at in range(0, len(proof), _HASH_BYTES))
     root = reduce(_parent, siblings, _leaf(signed.receipt.removesuffix(proof)))
-    return verifier(receipt.node, BUNDLE_DOMAIN + root, signed.signature)
+    return verifier(receipt.node, BATCH_DOMAIN + root, signed.signature)

@@ -10,13 +10,13 @@ from msgspec import Meta
 
 from protocols.bounds import (
     ADDRESSES_MAX,
-    DOUBTS_MAX,
     FEATURES_MAX,
     LABELS_MAX,
     RECORD_BYTES_MAX,
     SPEED_MAX,
     SPEED_MIN,
     STANDING_MAX,
+    SUSPICIONS_MAX,
     TLE_LINE_MAX,
     Count,
     Name,
@@ -117,7 +117,7 @@ class SuspicionReport(msgspec.Struct, frozen=True, array_like=True, tag="doubts"
     which begins a new epoch without suspicions.
     """
 
-    peers: Annotated[tuple[Suspicion, ...], Meta(max_length=DOUBTS_MAX)]
+    peers: Annotated[tuple[Suspicion, ...], Meta(max_length=SUSPICIONS_MAX)]
 
 
 class Orbit(msgspec.Struct, frozen=True, array_like=True, tag="orbit"):

@@ -17,12 +17,12 @@ TENSORS_BYTES_MAX = 16 << 20
 
 MESSAGE_BYTES_MAX = TENSORS_BYTES_MAX + (1 << 20)
 MODEL_STAGES_MAX = 16
-SEATS_MAX = 256
+ASSIGNMENTS_MAX = 256
 CONTEXT_MAX = 131_072
 BIASES_MAX = 4_096
 
-PULSE = b"?"
-PULSE_ANSWER = b"!"
+HEARTBEAT = b"?"
+HEARTBEAT_REPLY = b"!"
 """Datagrams of the stream: signs of life."""
 
 ModelName: TypeAlias = Annotated[str, Meta(min_length=1, max_length=MODEL_NAME_MAX)]
@@ -90,7 +90,7 @@ class Usage(msgspec.Struct, frozen=True, array_like=True):
 
     answers: Count = 0
     node: Node_ | None = None
-    hand_overs: Count = 0
+    handovers: Count = 0
     gap_ns: Nanoseconds = 0
     """The longest, in real time."""
 
@@ -102,7 +102,7 @@ class Locate(msgspec.Struct, frozen=True, array_like=True, tag="locate"):
     usage: Usage
 
 
-class Seat(msgspec.Struct, frozen=True, array_like=True):
+class ReplicaAssignment(msgspec.Struct, frozen=True, array_like=True):
     """The node that serves a stage for a place, and the one that takes over: at `switch_at`, or
     when the first fails.
     """
@@ -119,8 +119,8 @@ class Directory(msgspec.Struct, frozen=True, array_like=True, tag="directory"):
 
     name: ModelName
     spec: ModelSpec | None
-    seats: Annotated[tuple[Seat, ...], Meta(max_length=SEATS_MAX)] = ()
-    ready: Annotated[tuple[tuple[Node_, StageIndex], ...], Meta(max_length=SEATS_MAX)] = ()
+    assignments: Annotated[tuple[ReplicaAssignment, ...], Meta(max_length=ASSIGNMENTS_MAX)] = ()
+    ready: Annotated[tuple[tuple[Node_, StageIndex], ...], Meta(max_length=ASSIGNMENTS_MAX)] = ()
     message: Text = ""
 
 
@@ -190,7 +190,7 @@ class Step(msgspec.Struct, frozen=True, array_like=True, tag="step"):
     """Every stage so far has sent its spare the whole cache."""
 
 
-class Drawn(msgspec.Struct, frozen=True, array_like=True, tag="drawn"):
+class SampledToken(msgspec.Struct, frozen=True, array_like=True, tag="drawn"):
     session: Number
     position: Position
     token: TokenId
@@ -231,7 +231,7 @@ ServeMessage: TypeAlias = (
     | Inferred
     | Rejected
     | Step
-    | Drawn
+    | SampledToken
     | CacheMiss
     | CacheRows
     | DropCache

@@ -3,26 +3,60 @@
 from __future__ import annotations
 
 import os
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
+from typing import BinaryIO
 
 from protocols.errors import MeshError
 
 
-def write_atomically(path: Path, data: bytes, mode: int = 0o600) -> None:
-    """Return once the file has these bytes on disk. Raises MeshError "unwritable-file"."""
-    draft = path.parent / f".{path.name}.new"  # "." has no name
+def draft_of(path: Path, kind: str = "part") -> Path:
+    """Return a hidden, unique path beside `path`, where its replacement can be prepared.
+
+    The name is random because machines or containers that share a disk can share a process id.
+    """
+    return path.with_name(f".{path.name}.{kind}-{os.urandom(6).hex()}")
+
+
+@contextmanager
+def replacing_file(path: Path, mode: int = 0o666, draft: Path | None = None) -> Iterator[BinaryIO]:
+    """Open a temporary file that replaces `path` if the block ends without an exception.
+
+    Args:
+        path: The file to create or replace.
+        mode: Permissions of the new file, before the umask is applied.
+        draft: Path of the temporary file. By default it has a unique name beside `path`.
+
+    Raises:
+        OSError: The file cannot be written. `path` is then unchanged.
+    """
+    draft = draft or draft_of(path)
     try:
-        handle = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode)
-        with os.fdopen(handle, "wb") as file:
+        with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, mode), "wb") as file:
+            yield file
+        draft.replace(path)
+    except BaseException:
+        with suppress(OSError):
+            draft.unlink()
+        raise
+
+
+def write_atomically(path: Path, data: bytes, mode: int = 0o600) -> None:
+    """Replace a file and sync it to disk, so that the new content survives a loss of power.
+
+    Raises:
+        MeshError: "unwritable-file" if the file cannot be written.
+    """
+    # The next write reuses a draft with a fixed name, so crashes cannot fill a home with drafts.
+    draft = path.parent / f".{path.name}.new"
+    try:
+        with replacing_file(path, mode, draft) as file:
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
-        draft.replace(path)
         fsync_path(path.parent)
     except OSError as error:
-        with suppress(OSError):
-            draft.unlink()
         raise unwritable_error(path, error) from None
 
 

@@ -1,7 +1,6 @@
 """All that `meshd` and `meshsim` print. A line is one line, whatever names and letters it has.
 
-Data goes to stdout; status lines, progress, warnings and errors go to stderr.
-"""
+Data goes to stdout; status lines, progress, warnings and errors go to stderr."""
 
 from __future__ import annotations
 
@@ -150,3 +149,7 @@ def full_screen() -> Iterator[Callable[[list[str], float], str]]:
         _write(sys.stdout, "\x1b[?25h\x1b[?1049l")
         termios.tcsetattr(sys.stdin, termios.TCSADRAIN, settings)
         signal.signal(signal.SIGTERM, handler)
+
+
+def print_warning(line: str) -> None:
+    print_status(f"meshd: warning: {line}")

@@ -9,20 +9,9 @@ from pathlib import Path
 from typing import Any
 
 from meshd.adapters.terminal import print_status
-from meshd.intake.functions import (
-    UserFunction,
-    functions_in,
-    is_function_name,
-    split_function_name,
-)
+from meshd.intake.functions import UserFunction, functions_in, is_function_name, split_function_name
 from meshd.intake.places import is_station_file, parse_station_table
-from meshd.intake.text import (
-    decode,
-    describe,
-    is_web_page,
-    plain_blanks_outside_quotes,
-    unpack,
-)
+from meshd.intake.text import decode, describe, is_web_page, plain_blanks_outside_quotes, unpack
 from protocols.errors import InputError
 
 FILE_BYTES_MAX = 1 << 30

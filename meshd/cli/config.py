@@ -13,9 +13,9 @@ import typer
 
 from meshd.adapters.address import split_address, validate_address
 from meshd.adapters.atomic_file import unwritable_error, write_atomically
-from meshd.adapters.terminal import print_json, print_status
+from meshd.adapters.terminal import print_json, print_status, print_warning
 from meshd.adapters.user_files import read_user_function, read_user_settings
-from meshd.cli.output import Home, Json, print_table, print_warning
+from meshd.cli.output import Home, Json, print_table
 from meshd.config import (
     FILE,
     LISTS,

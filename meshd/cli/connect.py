@@ -9,17 +9,9 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_line, print_status
+from meshd.adapters.terminal import print_json, print_line, print_status, print_warning
 from meshd.cli.completion import complete_node
-from meshd.cli.output import (
-    Home,
-    Json,
-    exit_code,
-    format_count,
-    format_ms,
-    print_table,
-    print_warning,
-)
+from meshd.cli.output import Home, Json, exit_code, format_count, format_ms, print_table
 from meshd.client.connection import Client
 from protocols.errors import MeshError
 

@@ -25,8 +25,8 @@ from meshd.intake.places import split_places
 from protocols.errors import InputError, MeshError
 
 if TYPE_CHECKING:
-    from meshd.cli.offline import OfflineContext
     from meshd.contacts import ContactPlan
+    from meshd.offline import OfflineContext
 
 LINES_A_WRITE = 1_000
 
@@ -68,7 +68,7 @@ def export(
     if format_ not in FORMATS:
         known = ", ".join(FORMATS)
         raise InputError("bad-format", f"there is no format {format_!r}; use one of {known}")
-    from meshd.cli.offline import OfflineSource
+    from meshd.offline import OfflineSource
     from meshd.routing.answer import links_span
 
     context = OfflineSource(constellation, catalog, plan, link).open(split_places(stations))

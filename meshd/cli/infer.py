@@ -12,10 +12,10 @@ from typing import TYPE_CHECKING, Annotated, Any
 import msgspec
 import typer
 
-from meshd.adapters.terminal import print_bytes, print_json, print_line, print_status
+from meshd.adapters.terminal import print_bytes, print_json, print_line, print_status, print_warning
 from meshd.adapters.user_files import read_user_text
 from meshd.cli.model import Name
-from meshd.cli.output import FAILED, Home, Json, format_count, print_warning, write_file
+from meshd.cli.output import FAILED, Home, Json, format_count, write_file
 from meshd.client.connection import Client, served_path
 from protocols.errors import InputError, MeshError
 

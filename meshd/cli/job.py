@@ -18,7 +18,7 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 import typer
 
-from meshd.adapters.terminal import print_json, print_line, print_status, working
+from meshd.adapters.terminal import print_json, print_line, print_status, print_warning, working
 from meshd.cli.completion import complete_job, complete_node
 from meshd.cli.output import (
     JOB_FAILED,
@@ -32,7 +32,6 @@ from meshd.cli.output import (
     format_ms,
     print_fields,
     print_table,
-    print_warning,
 )
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client, job_path

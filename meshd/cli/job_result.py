@@ -12,9 +12,9 @@ from typing import Annotated, Any
 import typer
 
 from meshd.adapters.atomic_file import unwritable_error
-from meshd.adapters.terminal import print_bytes, print_json, print_status, working
+from meshd.adapters.terminal import print_bytes, print_json, print_status, print_warning, working
 from meshd.cli.job import JobName
-from meshd.cli.output import Home, Json, check_room, format_count, print_warning, write_file
+from meshd.cli.output import Home, Json, check_room, format_count, write_file
 from meshd.client.connection import Client
 from protocols.errors import InputError, MeshError
 

@@ -9,10 +9,10 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_bytes, print_status
+from meshd.adapters.terminal import print_bytes, print_status, print_warning
 from meshd.cli.completion import complete_node
 from meshd.cli.job import build_job, job_failure, send_job, wait_for_job
-from meshd.cli.output import Home, Json, print_warning
+from meshd.cli.output import Home, Json
 from meshd.client.connection import Client, job_path
 from meshd.jobfiles.parser import JobDocument
 from meshd.jobfiles.read import check_job

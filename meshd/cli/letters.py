@@ -10,9 +10,9 @@ from typing import Annotated, BinaryIO
 
 import typer
 
-from meshd.adapters.terminal import print_bytes, print_json, print_line
+from meshd.adapters.terminal import print_bytes, print_json, print_line, print_warning
 from meshd.cli.connect import NodeName
-from meshd.cli.output import Home, Json, format_bytes, print_table, print_warning
+from meshd.cli.output import Home, Json, format_bytes, print_table
 from meshd.client.connection import Client
 from meshd.client.mesh import Letter, Mesh
 from protocols.bounds import LETTER_BYTES_MAX

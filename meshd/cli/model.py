@@ -11,7 +11,7 @@ from meshd.cli.completion import complete_model
 from meshd.cli.output import Home, Json, print_fields, print_table
 from meshd.client.connection import Client, served_path
 
-HAND_OVERS_SHOWN = 10
+HANDOVERS_SHOWN = 10
 
 Name = Annotated[
     str, typer.Argument(metavar="MODEL", help="Its name.", autocompletion=complete_model)
@@ -74,7 +74,7 @@ def status(name: Name, home: Home = None, json: Json = False) -> None:
         ("AT", "PLACE", "STAGE", "FROM", "TO", "WHY"),
         [
             (r["at"], r["place"] or None, r["stage"], r["before"], r["after"], _WHY[r["why"]])
-            for r in model["hand_overs"][-HAND_OVERS_SHOWN:]
+            for r in model["hand_overs"][-HANDOVERS_SHOWN:]
         ],
         "no hand-over yet",
     )

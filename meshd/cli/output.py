@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -10,7 +9,7 @@ from typing import Annotated, TypeAlias
 
 import typer
 
-from meshd.adapters.atomic_file import unwritable_error
+from meshd.adapters.atomic_file import replacing_file, unwritable_error
 from meshd.adapters.disk_space import free_bytes
 from meshd.adapters.terminal import print_json, print_line, print_status
 from meshd.escaping import for_terminal
@@ -110,10 +109,6 @@ OPEN_WARNING = (
 )
 
 
-def print_warning(line: str) -> None:
-    print_status(f"meshd: warning: {line}")
-
-
 def print_table(
     head: Sequence[str], rows: Sequence[Sequence[object]], empty: str, spare: Sequence[str] = ()
 ) -> None:
@@ -168,21 +163,12 @@ def check_room(path: Path, size: int) -> None:
 def write_file(path: Path, chunks: Iterable[bytes]) -> int:
     """Write a file whole or not at all; returns its length. Raises MeshError "unwritable-file"."""
     path = path.expanduser().resolve()
-    special = path.exists() and not path.is_file()  # a device is written to, never replaced
-    draft = path if special else path.with_name(f".{path.name}.{os.getpid()}.part")
-    length = 0
+    is_device = path.exists() and not path.is_file()  # a device is written to, never replaced
     try:
-        with draft.open("wb" if special else "xb") as file:
-            for chunk in chunks:
-                length += file.write(chunk)
-        if not special:
-            draft.replace(path)
+        with path.open("wb") if is_device else replacing_file(path) as file:
+            return sum(file.write(chunk) for chunk in chunks)
     except OSError as error:
         raise unwritable_error(path, error) from None
-    finally:
-        if not special:
-            draft.unlink(missing_ok=True)
-    return length
 
 
 # --- units ----------------------------------------------------------------------------------------

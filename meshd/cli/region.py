@@ -61,7 +61,7 @@ def show(
     """
     if constellation or catalog:
         from meshd.adapters.sky_files import check_memory
-        from meshd.cli.offline import OfflineSource  # numpy: 150 ms
+        from meshd.offline import OfflineSource  # numpy: 150 ms
         from meshd.routing.region import RegionQuery, region_coverage
 
         context = OfflineSource(constellation, catalog).open(())

@@ -161,7 +161,7 @@ def _daemon_answers(pairs: list[tuple[str, str]], options: dict[str, Any]) -> li
 
 
 def _offline_answers(pairs: list[tuple[str, str]], options: dict[str, Any]) -> list[dict[str, Any]]:
-    from meshd.cli.offline import OfflineSource, offline_routes  # numpy and kernels
+    from meshd.offline import OfflineSource, offline_routes  # numpy and kernels
     from meshd.routing.query import RouteQuery, samples_json
     from meshd.sky import parse_duration
 

@@ -11,8 +11,15 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
-from meshd.adapters.terminal import ProgressLine, print_json, print_line, print_status, working
-from meshd.cli.output import Home, Json, format_bytes, print_fields, print_warning, split_names
+from meshd.adapters.terminal import (
+    ProgressLine,
+    print_json,
+    print_line,
+    print_status,
+    print_warning,
+    working,
+)
+from meshd.cli.output import Home, Json, format_bytes, print_fields, split_names
 from meshd.cli.region import Heading, Speed
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client, served_path

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_status
+from meshd.adapters.terminal import print_json, print_status, print_warning
 from meshd.cli.completion import complete_node
 from meshd.cli.operator import publish_records
 from meshd.cli.output import (
@@ -26,7 +26,6 @@ from meshd.cli.output import (
     format_ms,
     print_fields,
     print_table,
-    print_warning,
 )
 from meshd.client.connection import Client
 from meshd.intake.places import split_places
@@ -65,7 +64,7 @@ def links(
     Example: meshd links London --constellation iridium --for 10m
     """
     if constellation or catalog or plan:
-        from meshd.cli.offline import OfflineSource, offline_links
+        from meshd.offline import OfflineSource, offline_links
 
         if node is None:
             raise InputError("usage", "offline, name the satellite or city: meshd links NODE ...")

@@ -8,7 +8,7 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_line, print_status
+from meshd.adapters.terminal import print_json, print_line, print_status, print_warning
 from meshd.cli.output import (
     Home,
     Json,
@@ -18,7 +18,6 @@ from meshd.cli.output import (
     format_ms,
     print_fields,
     print_table,
-    print_warning,
 )
 from meshd.client.connection import Client
 from meshd.distribution import installed_version

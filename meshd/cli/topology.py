@@ -7,7 +7,7 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_json, working
+from meshd.adapters.terminal import print_json, print_warning, working
 from meshd.cli.output import (
     Constellation,
     Json,
@@ -16,7 +16,6 @@ from meshd.cli.output import (
     format_duration,
     print_fields,
     print_table,
-    print_warning,
 )
 from meshd.intake.places import split_places
 
@@ -67,7 +66,7 @@ def topology(
 
     Example: meshd topology today.tle --against yesterday.tle
     """
-    from meshd.cli.offline import OfflineSource, build_report  # numpy, scipy and numba: a second
+    from meshd.offline import OfflineSource, build_report  # numpy, scipy and numba: a second
 
     rules = {"isl": policy, "terminals": terminals, "ground": ground, "antennas": antennas}
     source = OfflineSource(constellation, files, link=link)

@@ -10,8 +10,8 @@ from urllib.parse import urlencode
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_line, print_status
-from meshd.cli.output import Home, Json, format_bytes, print_table, print_warning, split_names
+from meshd.adapters.terminal import print_json, print_line, print_status, print_warning
+from meshd.cli.output import Home, Json, format_bytes, print_table, split_names
 from meshd.client.connection import Client
 from protocols.errors import InputError, MeshError
 

@@ -17,10 +17,10 @@ import typer
 from meshd.adapters.address import split_address
 from meshd.adapters.disk_space import check_space
 from meshd.adapters.processes import processor_seconds
-from meshd.adapters.terminal import print_json, print_status
+from meshd.adapters.terminal import print_json, print_status, print_warning
 from meshd.cli.config import describe_remembered, remember
 from meshd.cli.detach import fork_daemon
-from meshd.cli.output import OPEN_WARNING, Home, Json, Stations, print_warning
+from meshd.cli.output import OPEN_WARNING, Home, Json, Stations
 from meshd.client.connection import Client
 from meshd.config import LISTS, Config, home_folder, load_config, read_settings
 from meshd.intake.places import split_places

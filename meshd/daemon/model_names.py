@@ -16,7 +16,7 @@ MODELS_FILE = "models.json"
 class PublishedModel(NamedTuple):
     name: str
     kind: str
-    keeper: NodeId
+    controller: NodeId
 
 
 def published_models(context: DaemonContext) -> list[PublishedModel]:
@@ -42,4 +42,6 @@ def find_model(context: DaemonContext, text: str) -> PublishedModel:
         hint = did_you_mean(text, names) or f"; there is: {', '.join(names[:10]) or 'none'}"
         raise NotFound("unknown-model", f"no model {text!r} is served in this mesh{hint}")
     suspects = context.node.router.suspects
-    return min(matches, key=lambda each: (each.keeper != context.me, each.keeper in suspects))
+    return min(
+        matches, key=lambda each: (each.controller != context.me, each.controller in suspects)
+    )

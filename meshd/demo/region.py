@@ -34,7 +34,7 @@ EVERY_S = 30.0
 """Mission time from turn to turn: half a second here."""
 
 RADIUS_KM = 2_500.0
-HAND_OVERS = 5
+HANDOVERS = 5
 STALL_S = 120.0
 """The demo fails after so long without a turn."""
 
@@ -78,7 +78,7 @@ async def _run(place: str, tell: Tell) -> RegionFacts:
         services = fleet.daemons[city].api.services
         await services.start(StartServiceRequest(NAME, _turn(region), EVERY_S))
         tell(f"a service counts over {city}, while time runs {SPEED:g} times as fast")
-        service = await _wait_for_hand_overs(services, tell)
+        service = await _wait_for_handovers(services, tell)
         daemons = len(fleet.daemons)
         nursery.cancel_scope.cancel()
     return RegionFacts(
@@ -122,7 +122,7 @@ def _turn(region: RegionSpec) -> dict[str, Any]:
     }
 
 
-async def _wait_for_hand_overs(services: ServicesApi, tell: Tell) -> ServiceDetail:
+async def _wait_for_handovers(services: ServicesApi, tell: Tell) -> ServiceDetail:
     """The service after HAND_OVERS hand-overs, each of which is reported."""
     count = 0
     turns = 0
@@ -136,7 +136,7 @@ async def _wait_for_hand_overs(services: ServicesApi, tell: Tell) -> ServiceDeta
             gap = f" after a gap of {tenure.gap_ms / 1e3:.1f} s" if count > 1 else ""
             state = (service.text or "0").strip()
             tell(f"{tenure.node_name} runs the service{gap}; its count is {state}")
-        if count > HAND_OVERS:
+        if count > HANDOVERS:
             return service
     message = (
         f"{count} satellites ran the service, then none for {STALL_S:g} s; is this computer busy?"

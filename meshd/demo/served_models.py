@@ -38,7 +38,7 @@ from protocols.types import MINUTE
 
 SPEED = 60.0
 FRAMES_HZ = 25.0
-HAND_OVERS = 4
+HANDOVERS = 4
 LASTS_NS = 50 * MINUTE
 """Mission time for which satellites are needed."""
 
@@ -106,7 +106,7 @@ async def _serve(daemon: Daemon, package: ModelPackage, name: str, **where: Any)
 
 
 async def stream_demo(
-    place: str, tell: Tell, *, ground: str = "", hand_overs: int = HAND_OVERS
+    place: str, tell: Tell, *, ground: str = "", hand_overs: int = HANDOVERS
 ) -> StreamFacts:
     """With `ground` "highest" the city has one antenna. Raises MeshError "too-few-hand-overs"."""
     city = find_city(place).name

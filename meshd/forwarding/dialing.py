@@ -18,7 +18,7 @@ NOT_DIALLED_NS = 8 * SECOND
 RETRY_FIRST_NS = 500 * MILLISECOND
 RETRY_MAX_NS = 8 * SECOND
 
-BARRED_RETRY_NS = 60 * SECOND
+UNTRUSTED_RETRY_NS = 60 * SECOND
 """A node without a valid certificate cannot announce a new one: it is dialled again this often."""
 
 
@@ -90,7 +90,7 @@ class DialBackoff:
         """A dial failed, or a link went down."""
         wait = min(RETRY_MAX_NS, self._waits.get(node, RETRY_FIRST_NS // 2) * 2)
         self._waits[node] = wait
-        self._at[node] = now + (BARRED_RETRY_NS if barred else wait) * self._pace
+        self._at[node] = now + (UNTRUSTED_RETRY_NS if barred else wait) * self._pace
 
     def forget(self, node: NodeId) -> None:
         """There is a link, or a new request for one."""

@@ -67,7 +67,7 @@ from protocols.priority import Priority
 from protocols.record import Presence
 from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
 
-GREETING_NS = 10 * SECOND
+HANDSHAKE_NS = 10 * SECOND
 """A link whose handshake is not complete by then is closed."""
 
 EDGE_NS = 2 * SECOND
@@ -243,7 +243,7 @@ class Neighbours:
 
     def _hello_due(self, link: Neighbour) -> Instant:
         light_ns = self._light_allowance_ns(link.node, link.opened_at)
-        return link.opened_at + GREETING_NS * self._router.pace + light_ns
+        return link.opened_at + HANDSHAKE_NS * self._router.pace + light_ns
 
     def _light_allowance_ns(self, node: NodeId, at: Instant) -> Duration:
         router = self._router

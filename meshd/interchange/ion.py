@@ -71,7 +71,7 @@ class ImportedPlan:
 
     plan: ContactPlan
     refused: tuple[RejectedEntry, ...]
-    doubts: tuple[str, ...] = ()
+    cautions: tuple[str, ...] = ()
 
 
 def read_ion(text: str, reference: Instant) -> ImportedPlan:

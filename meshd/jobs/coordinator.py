@@ -29,7 +29,7 @@ from meshd.core import (
 )
 from meshd.core.revision import REVISION
 from meshd.jobs import stages
-from meshd.jobs.bundles import Bundler, is_tiny
+from meshd.jobs.batches import ShardBatcher, is_tiny
 from meshd.jobs.job import ActiveJob, JobLog
 from meshd.jobs.last_voters import LastVoters
 from meshd.jobs.leases import Leases
@@ -55,7 +55,7 @@ from meshd.jobs.replicator import (
 from meshd.jobs.sink_failover import SinkFailover
 from meshd.jobs.states import JobRow, JobStatus, JobView, Phase, job_specs
 from meshd.jobs.store import JobStore, persist_first
-from meshd.jobs.verification import draw_copies
+from meshd.jobs.verification import sample_copies
 from meshd.placement.broker import ResourceBroker, ShardPlacement
 from meshd.placement.constraints import PlacementConstraints
 from meshd.placement.explain import RankedCandidate, with_decline_reason
@@ -94,7 +94,7 @@ NEXT_OFFERS_NS = SECOND // 10
 LIGHT_BYTES = 1 << 20
 """Files that reach another node in no time worth counting."""
 
-BUNDLED = "in a bundle of tiny shards: it was running out of work"
+BATCHED = "in a bundle of tiny shards: it was running out of work"
 
 LOOK_AGAIN_NS = SECOND
 """How long until nodes are looked for again where none had room or power."""
@@ -128,7 +128,7 @@ class JobCoordinator:
         transfer_costs = TransferCosts(me, router)
         self.broker = ResourceBroker(me, loads, constraints, transfer_costs, rng, router.pace)
         voters = LastVoters(loads, constraints) if revision >= 2 else None
-        bundler = Bundler(router, loads, constraints) if revision >= 2 else None
+        bundler = ShardBatcher(router, loads, constraints) if revision >= 2 else None
         self._dispatcher = ShardDispatcher(
             self.store, self._leases, self.broker, rng, voters, bundler
         )
@@ -151,9 +151,9 @@ class JobCoordinator:
         """When a shard was placed last, and how each candidate stood."""
         explanation = self.broker.explain(name, shard)
         job = self.store.jobs.get(name)
-        if job and shard < len(job.watches) and (at := job.watches[shard].bundled_at):
+        if job and shard < len(job.watches) and (at := job.watches[shard].batched_at):
             holder = job.shards[shard].holder
-            return at, [RankedCandidate(holder, None, False, True, BUNDLED)] if holder else []
+            return at, [RankedCandidate(holder, None, False, True, BATCHED)] if holder else []
         if explanation is None:
             return None
         placed_at, candidates = explanation
@@ -189,7 +189,7 @@ class JobCoordinator:
             return [ReportJob(event.job, "refused", code="book-full")]
         effects = self.store.forget_oldest()
         spec = job_specs.decode(event.spec)
-        copies = draw_copies(spec.verify, len(spec.shards), self._rng)
+        copies = sample_copies(spec.verify, len(spec.shards), self._rng)
         job = self.store.add(event.job, JobRow(spec, now, copies=copies, home=self._me))
         job.place_at = now
         costs = self.broker.transfer_costs
@@ -480,9 +480,9 @@ class ShardDispatcher:
         broker: ResourceBroker,
         rng: Random,
         voters: LastVoters | None,
-        bundler: Bundler | None,
+        bundler: ShardBatcher | None,
     ) -> None:
-        self._bundler = bundler
+        self._batcher = bundler
         self._voters = voters
         self._store = store
         self._leases = leases
@@ -492,11 +492,11 @@ class ShardDispatcher:
     def place(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Look for nodes, for every shard that could start."""
         job.place_at = None
-        if self._bundler and is_tiny(job) and any(job.unfinished[n] for n in job.bundle_sizes):
+        if self._batcher and is_tiny(job) and any(job.unfinished[n] for n in job.batch_sizes):
             job.place_at = now + NEXT_OFFERS_NS if job.waiting else None
             is_light = self._broker.lot(job.row.spec, job.spec_of(0)).size_bytes <= LIGHT_BYTES
             return (
-                self._offer_bundles(job, self._bundler.recruit(job, now), now) if is_light else []
+                self._offer_batches(job, self._batcher.recruit(job, now), now) if is_light else []
             )
         effects: list[Effect] = []
         for work, shards in stages.by_work(job, self._due(job, now)):
@@ -519,20 +519,20 @@ class ShardDispatcher:
         self, job: ActiveJob, node: NodeId, report: ShardMessage, now: Instant
     ) -> list[Effect]:
         """More offers follow at once where the last are accepted, or a bundle is done."""
-        if self._bundler is None or not job.waiting or job.name not in self._store.running:
+        if self._batcher is None or not job.waiting or job.name not in self._store.running:
             return []
         if is_tiny(job):
             if isinstance(report, Finished) and report.code == "ok" and now >= job.claims_until:
                 job.unplaceable_count = 0
                 job.place_at = min(job.place_at or job.deadline, now + NEXT_OFFERS_NS)
-                return self._offer_bundles(job, self._bundler.refill(job, node, now), now)
+                return self._offer_batches(job, self._batcher.refill(job, node, now), now)
         elif isinstance(report, Accept) and not job.count[Phase.OFFERED] and job.place_at:
             # The first pause stays: the shards may turn out to be tiny.
             is_long = now > job.row.submitted_at + NEXT_OFFERS_NS
             job.place_at = now if is_long and not job.unplaceable_count else job.place_at
         return []
 
-    def _offer_bundles(
+    def _offer_batches(
         self, job: ActiveJob, bundles: Iterable[tuple[NodeId, list[int]]], now: Instant
     ) -> list[Effect]:
         effects: list[Effect] = []
@@ -541,7 +541,7 @@ class ShardDispatcher:
             effects += dict.fromkeys(push for i in shards for push in stages.pushed(job, i, node))
             for shard in shards:
                 effects += self._leases.grant(job, shard, node, now, lot)
-                job.watches[shard].bundled_at = now
+                job.watches[shard].batched_at = now
         return effects
 
     def _due(self, job: ActiveJob, now: Instant) -> list[int]:
@@ -584,7 +584,7 @@ class ShardDispatcher:
         if node is None or not stages.may_start(job, shard):
             return []
         watch = job.watches[shard]
-        watch.bundled_at = 0
+        watch.batched_at = 0
         watch.begins_at = max(watch.begins_at, placement.begins_at)
         pushed = stages.pushed(job, shard, node)
         return [*pushed, *self._leases.grant(job, shard, node, now, placement.lot)]

@@ -71,7 +71,7 @@ class ActiveJob:
     """Rows that each node was offered and has not finished."""
     run_ns: Duration = 0
     """What its shards took lately, on average; 0 before the first."""
-    bundle_sizes: dict[NodeId, int] = field(default_factory=dict)
+    batch_sizes: dict[NodeId, int] = field(default_factory=dict)
     """Of the nodes that have had a bundle."""
     _ends: list[tuple[Instant, int]] = field(default_factory=list)
     """A heap of when watches end, with entries that have been put off since."""
@@ -279,7 +279,7 @@ class ShardWatch:
     """When that is expected."""
     work_ns: Duration = 0
     """How long it is expected to run."""
-    bundled_at: Instant = 0
+    batched_at: Instant = 0
     """When it was last offered, if that was in a bundle."""
     deliveries: int = 0
     """How often its result was announced to the sink."""

@@ -15,7 +15,7 @@ from protocols.receipt import (
     WorkReceipt,
     is_genuine,
     read_receipt,
-    sign_bundle,
+    sign_batch,
     sign_receipt,
 )
 from protocols.record import Signer, Verifier
@@ -51,7 +51,7 @@ class ReceiptSigner:
         return replace(receipt, accelerator=finished.accelerator or None)
 
     def sign(self, receipts: list[WorkReceipt]) -> list[SignedReceipt]:
-        return sign_bundle(receipts, self._signer)
+        return sign_batch(receipts, self._signer)
 
     def renewed(self, finished: Finished) -> Finished:
         """A result whose epoch has changed, with a receipt for that."""

@@ -36,7 +36,7 @@ from meshd.core import (
 )
 from meshd.core.refusals import refusal
 from meshd.core.revision import REVISION
-from meshd.jobs.bundles import takes_bundles
+from meshd.jobs.batches import accepts_batches
 from meshd.jobs.coordinator import JobCoordinator
 from meshd.jobs.job import ActiveJob
 from meshd.jobs.receipts import ReceiptSigner
@@ -118,7 +118,7 @@ class Scheduler:
             router.pace,
             router.local_health,
             revision,
-            lambda node: revision >= 2 and takes_bundles(router, node),
+            lambda node: revision >= 2 and accepts_batches(router, node),
         )
         self.sink = Sink(me, receipts.take_byte_hops, router.pace)
         self.stealing = WorkStealing(me, self.loads, self.runner, router.pace)
@@ -201,7 +201,7 @@ class Scheduler:
             case PayloadLost():
                 return coordinator.on_packet_lost(event, now)
             case TrustRevoked(node=node):
-                self.loads.bar(node)
+                self.loads.exclude(node)
                 return []
             case VerdictChanged(node=node, verdict=verdict):
                 effects = runner.on_verdict(node, verdict, now)

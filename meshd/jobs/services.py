@@ -62,7 +62,7 @@ EXCLUDED_NS = MINUTE
 PAUSE_MAX_NS = MINUTE
 """The longest pause after turns that failed one after another."""
 
-SPARE_NS = SECOND
+TURN_MARGIN_NS = SECOND
 """A turn begins where its satellite stays for so much longer than the turn should take."""
 
 
@@ -471,4 +471,4 @@ def _persist(service: Service) -> Persist:
 
 def _turn_end(service: Service, now: Instant) -> Instant:
     """How long a node must stay to take a turn."""
-    return now + round(service.row.spec.estimate_s * SECOND) + SPARE_NS
+    return now + round(service.row.spec.estimate_s * SECOND) + TURN_MARGIN_NS

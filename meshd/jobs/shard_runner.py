@@ -26,7 +26,7 @@ from meshd.core import (
     StopShard,
 )
 from meshd.core.revision import REVISION
-from meshd.jobs.bundles import BUNDLE_NS
+from meshd.jobs.batches import BATCH_NS
 from meshd.jobs.receipts import ReceiptSigner
 from meshd.placement.load_beacon import BEACON_GAP_NS, BeaconPublisher
 from meshd.placement.messenger import JobMessenger
@@ -56,7 +56,7 @@ from protocols.job import (
     Renew,
 )
 from protocols.jobspec import part_cids
-from protocols.receipt import BUNDLE_SHARDS_MAX, WorkReceipt
+from protocols.receipt import BATCH_SHARDS_MAX, WorkReceipt
 from protocols.record import Beacon
 from protocols.types import MILLISECOND, SECOND, Cid, Duration, Instant, JobId, NodeId
 
@@ -123,7 +123,7 @@ class ShardRunner:
         revision: int = REVISION,
         takes_bundles: Callable[[NodeId], bool] = lambda node: False,
     ) -> None:
-        self._takes_bundles = takes_bundles
+        self._accepts_batches = takes_bundles
         self._unreported: list[tuple[HeldShard, WorkReceipt | None, bytes | None]] = []
         """Shards that have ended, with their small outputs: they are reported together."""
         self._report_at: Instant | None = None
@@ -455,13 +455,13 @@ class ShardRunner:
             sketch=event.sketch,
         )
         # The leader of such a shard can check a shared signature, and no other shard waits for it.
-        is_tiny = receipt is not None and event.wall_ns < BUNDLE_NS // 2
-        is_bundled = is_tiny and shard.offer.sink and self._takes_bundles(shard.scheduler)
+        is_tiny = receipt is not None and event.wall_ns < BATCH_NS // 2
+        is_bundled = is_tiny and shard.offer.sink and self._accepts_batches(shard.scheduler)
         effects = [] if is_bundled else self._report(now)
         self._unreported.append((shard, receipt, event.data))
-        has_room = is_bundled and len(self._unreported) < BUNDLE_SHARDS_MAX
+        has_room = is_bundled and len(self._unreported) < BATCH_SHARDS_MAX
         if has_room and any(job == lease[0] for job, _, _ in self.schedule.view()[1]):
-            self._report_at = self._report_at or now + BUNDLE_NS
+            self._report_at = self._report_at or now + BATCH_NS
             return effects
         return effects + self._report(now)
 

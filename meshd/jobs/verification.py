@@ -45,7 +45,7 @@ def rule_of(verify: str) -> VotingRule:
     return SINGLE if kind == "none" else DUPLICATE
 
 
-def draw_copies(verify: str, shards: int, rng: Random) -> tuple[int, ...]:
+def sample_copies(verify: str, shards: int, rng: Random) -> tuple[int, ...]:
     """The shard of each copy beyond the first. A holder cannot tell whether it is checked."""
     kind, _, value = verify.partition(":")
     share = float(value) if kind == "spot" else 1.0

@@ -27,9 +27,9 @@ from meshd.core import (
     TrustRevoked,
     VerdictChanged,
 )
-from meshd.membership.suspicions import DOUBTS_TTL_NS, Suspicions, report_of
+from meshd.membership.suspicions import SUSPICIONS_TTL_NS, Suspicions, report_of
 from meshd.routing.router import Router
-from protocols.bounds import DOUBTS_MAX
+from protocols.bounds import SUSPICIONS_MAX
 from protocols.record import LinkState, Presence, SuspicionReport
 from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
@@ -210,7 +210,7 @@ class Membership:
     def _expect(self, nodes: list[NodeId], suspect_at: Instant, *, restored: bool = False) -> None:
         """Suspect these nodes from an instant on, if they have no link by then."""
         for node in nodes:
-            if node not in self._links and node != self._me and len(self._missing) < DOUBTS_MAX:
+            if node not in self._links and node != self._me and len(self._missing) < SUSPICIONS_MAX:
                 self._missing.setdefault(node, MissingNeighbour(suspect_at, restored))
 
     def _publish_suspicions(self, now: Instant) -> list[Effect]:
@@ -228,7 +228,7 @@ class Membership:
         if suspects == self._own_suspicions:
             return []
         self._own_suspicions = suspects
-        return [Publish(report_of(suspects), DOUBTS_TTL_NS)]
+        return [Publish(report_of(suspects), SUSPICIONS_TTL_NS)]
 
     def _drop_excused(self, now: Instant) -> None:
         """Drop nodes that have refuted since their link went down, once the contact is over."""
@@ -291,7 +291,7 @@ class Membership:
             nodes = [node for node in members if self._epoch(node) == suspicion.epoch]
             self._expect(nodes, now, restored=True)
         return self._publish_suspicions(now) or [
-            Publish(report_of(self._own_suspicions), DOUBTS_TTL_NS)
+            Publish(report_of(self._own_suspicions), SUSPICIONS_TTL_NS)
         ]
 
     def _refute(self, now: Instant) -> list[Effect]:

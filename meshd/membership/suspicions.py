@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from protocols.record import Suspicion, SuspicionReport
 from protocols.types import HOUR, Instant, NodeId
 
-DOUBTS_TTL_NS = 24 * HOUR
+SUSPICIONS_TTL_NS = 24 * HOUR
 
 
 class Suspicions:
@@ -42,7 +42,7 @@ class Suspicions:
         return frozenset(
             author
             for author, (at, issued_at) in self._by_suspect.get(tag, {}).items()
-            if at == epoch and now - issued_at < DOUBTS_TTL_NS
+            if at == epoch and now - issued_at < SUSPICIONS_TTL_NS
         )
 
     def epochs(self, tag: int) -> frozenset[Instant]:

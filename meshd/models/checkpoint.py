@@ -15,7 +15,7 @@ from meshd.adapters.user_files import read_user_settings, read_user_text
 from meshd.distribution import missing_models_extra
 from meshd.telemetry import disable_telemetry
 from meshd.workers.child.arrays import Array
-from meshd.workers.resident_calls import Vocabulary
+from meshd.workers.model_calls import Vocabulary
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
 
 try:

@@ -169,7 +169,7 @@ class LoadTable:
         self._reassess(node)
         self.reputation.on_wrong(node, now)
 
-    def bar(self, node: NodeId) -> None:
+    def exclude(self, node: NodeId) -> None:
         """Give this node nothing: what it published of its load is void."""
         self._bids.pop(node, None)
         self._reassess(node)

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Container, Iterable, Mapping
 from typing import TypeAlias
 
-from protocols.serve import Directory, Seat
+from protocols.serve import Directory, ReplicaAssignment
 from protocols.types import HOUR, MILLISECOND, Duration, Instant, NodeId
 
-PULSE_NS = 200 * MILLISECOND
+HEARTBEAT_NS = 200 * MILLISECOND
 UNANSWERED_MAX = 4
 """Signs of life in a row, beyond those still on their way. The mesh itself needs 2.2 s."""
 
@@ -39,11 +39,11 @@ class Liveness:
         self.silent = {
             node
             for node, count in self._unanswered.items()
-            if count > UNANSWERED_MAX + round_trips[node] // PULSE_NS or node in self.silent
+            if count > UNANSWERED_MAX + round_trips[node] // HEARTBEAT_NS or node in self.silent
         }
 
 
-def seat_order(seat: Seat, now: Instant) -> list[NodeId]:
+def assignment_order(seat: ReplicaAssignment, now: Instant) -> list[NodeId]:
     """The nodes of a seat: first the one that serves at this instant."""
     nodes = [node for node in (seat.holder, seat.successor) if node is not None]
     return nodes[::-1] if seat.switch_at is not None and seat.switch_at <= now else nodes
@@ -51,7 +51,10 @@ def seat_order(seat: Seat, now: Instant) -> list[NodeId]:
 
 def serving_nodes(directory: Directory, barred: Container[NodeId], now: Instant) -> list[NodeId]:
     """Of a whole model: one for each seat; failing that, any that has it loaded."""
-    orders = ([n for n in seat_order(seat, now) if n not in barred] for seat in directory.seats)
+    orders = (
+        [n for n in assignment_order(seat, now) if n not in barred]
+        for seat in directory.assignments
+    )
     nodes = [order[0] for order in orders if order]
     return nodes or [node for node, _ in directory.ready if node not in barred]
 
@@ -68,12 +71,19 @@ def route_of(
     def nearest(nodes: Iterable[NodeId]) -> list[NodeId]:
         return sorted(nodes, key=lambda node: (delays.get(node, HOUR), node))
 
-    firsts = {n: s.place for s in directory.seats if not s.stage for n in seat_order(s, now)[:1]}
+    firsts = {
+        n: s.place
+        for s in directory.assignments
+        if not s.stage
+        for n in assignment_order(s, now)[:1]
+    }
     place = firsts[nearest(firsts)[0]] if firsts else None
     route = []
     for stage in range(len(directory.spec.parts)):
-        seats = (seat for seat in directory.seats if (seat.place, seat.stage) == (place, stage))
-        seated = [node for seat in seats for node in seat_order(seat, now)]
+        seats = (
+            seat for seat in directory.assignments if (seat.place, seat.stage) == (place, stage)
+        )
+        seated = [node for seat in seats for node in assignment_order(seat, now)]
         others = nearest(node for node, its in directory.ready if its == stage)
         nodes = [node for node in dict.fromkeys(seated + others) if node not in barred]
         if not nodes:

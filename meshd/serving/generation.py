@@ -13,7 +13,7 @@ from collections.abc import Container, Mapping
 from dataclasses import dataclass, field
 
 from meshd.serving.choice import Route
-from protocols.serve import BIASES_MAX, CacheMiss, Drawn, Sampling, Step
+from protocols.serve import BIASES_MAX, CacheMiss, SampledToken, Sampling, Step
 from protocols.types import NodeId
 
 CHUNK_TOKENS = 64
@@ -24,7 +24,7 @@ SINGLES_MAX = 8
 
 
 @dataclass(frozen=True, slots=True)
-class Drawing:
+class SamplingParameters:
     """How tokens are drawn, in the terms of OpenAI's protocol."""
 
     seed: int
@@ -47,7 +47,12 @@ class Generation:
     """Each method returns steps for the first stage of `route`."""
 
     def __init__(
-        self, model: int, session: int, client: NodeId, prompt: list[int], drawing: Drawing
+        self,
+        model: int,
+        session: int,
+        client: NodeId,
+        prompt: list[int],
+        drawing: SamplingParameters,
     ) -> None:
         self.tokens = list(prompt)
         self.prompt_tokens = len(prompt)
@@ -57,14 +62,14 @@ class Generation:
         """Nodes that the stages are to send around."""
         self._names = (model, session)
         self._client = client
-        self._drawing = drawing
+        self._parameters = drawing
         self._is_copied = False
 
     @property
-    def said(self) -> list[int]:
+    def generated(self) -> list[int]:
         return self.tokens[self.prompt_tokens :]
 
-    def on_drawn(self, drawn: Drawn) -> bool:
+    def on_sampled(self, drawn: SampledToken) -> bool:
         """Whether this is the next token, and not one that came before."""
         if drawn.position != len(self.tokens):
             return False
@@ -87,7 +92,7 @@ class Generation:
 
     def proceed(self) -> list[Step]:
         """For the newest token."""
-        return self._steps(self._pieces(0 if not self.said else len(self.tokens) - 1)[-1])
+        return self._steps(self._pieces(0 if not self.generated else len(self.tokens) - 1)[-1])
 
     def retry(self) -> list[Step]:
         """The same again, after a stage was lost or stood still."""
@@ -122,19 +127,19 @@ class Generation:
                 position=begin,
                 tokens=end - begin,
                 data=struct.pack(f"<{end - begin}q", *self.tokens[begin:end]),
-                sampling=self._drawing.sampling(self.said) if end == last else None,
+                sampling=self._parameters.sampling(self.generated) if end == last else None,
                 silent=self.silent,
             )
             for begin, end in zip(begins, [*begins[1:], last], strict=True)
         ]
 
 
-class SpokenText:
+class StopFilter:
     """What may be said of a text that grows: no half character, and nothing of a stop string."""
 
     def __init__(self, stops: tuple[str, ...]) -> None:
         self._stops = [stop for stop in stops if stop]
-        self._said = 0
+        self._emitted = 0
         self.has_stopped = False
 
     def advance(self, text: str, *, is_final: bool = False) -> str:
@@ -147,6 +152,6 @@ class SpokenText:
             text = text.rstrip("\ufffd")
             heads = (stop[:size] for stop in self._stops for size in range(1, len(stop)))
             text = text[: len(text) - max((len(h) for h in heads if text.endswith(h)), default=0)]
-        new = text[self._said :]
-        self._said = max(self._said, len(text))
+        new = text[self._emitted :]
+        self._emitted = max(self._emitted, len(text))
         return new

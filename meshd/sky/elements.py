@@ -76,7 +76,7 @@ class Catalog:
     refused: tuple[RejectedEntry, ...]
     digest: str
     sets: tuple[tuple[int, Elements], ...] = dataclasses.field(default=(), compare=False)
-    doubts: tuple[str, ...] = ()
+    cautions: tuple[str, ...] = ()
 
 
 def object_id_of(text: str) -> str:

@@ -44,7 +44,7 @@ class Identified(NamedTuple):
 
     satellites: list[list[FiledSet]]
     refused: list[RejectedEntry]
-    doubts: list[str]
+    cautions: list[str]
 
 
 def identify(sets: Sequence[FiledSet]) -> Identified:

@@ -39,7 +39,7 @@ class LoadedSky:
 
     sky: Sky
     refused: tuple[RejectedEntry, ...] = ()
-    doubts: tuple[str, ...] = ()
+    cautions: tuple[str, ...] = ()
     filed: tuple[FiledSet, ...] = ()
     """The sets of satellites that have several."""
 
@@ -56,7 +56,7 @@ class LoadedSky:
             for each in self.filed
             if each.elements not in used
         )
-        return LoadedSky(sky, (*self.refused, *unused), self.doubts)
+        return LoadedSky(sky, (*self.refused, *unused), self.cautions)
 
     def newest(self) -> LoadedSky:
         return self.during((1 << 63) - 2, (1 << 63) - 1)
@@ -66,7 +66,7 @@ class LoadedSky:
         elements = self.sky.during(at, at + 1).elements
         lines = [
             *describe_rejections(self.refused),
-            *self.doubts,
+            *self.cautions,
             *describe_stale_elements(elements, at),
         ]
         if early := [e for e in elements if e.epoch > at + MINUTE]:
@@ -88,11 +88,11 @@ def sky_from_constellation(name_or_code: str, stations: Sequence[GroundStation] 
     if name_or_code.strip().lower().startswith(HYPATIA_RULES):
         folder = preset_folder(name_or_code.strip().lower())
         return LoadedSky(
-            sky_from_folder(folder, stations), doubts=tuple(hypatia.consistency_warnings(folder))
+            sky_from_folder(folder, stations), cautions=tuple(hypatia.consistency_warnings(folder))
         )
     shells = shells_of(name_or_code)
     return LoadedSky(
-        sky_from_shells(shells, stations), doubts=tuple(presets.shell_warnings(shells))
+        sky_from_shells(shells, stations), cautions=tuple(presets.shell_warnings(shells))
     )
 
 
@@ -156,7 +156,7 @@ def _read_all(
         doubts += filter(None, [document.warning])
         if isinstance(content, Catalog):
             catalogs.append((document.file, content))
-            doubts += [f"{document.file}: {doubt}" for doubt in content.doubts]
+            doubts += [f"{document.file}: {doubt}" for doubt in content.cautions]
         else:
             segments += content.segments
             states += sum(segment.instants.size for segment in content.segments)
@@ -172,7 +172,7 @@ def sky_from_hypatia(texts: Mapping[str, str], stations: Sequence[GroundStation]
     """The sky of a folder of Hypatia's, by file name; its own stations come first."""
     folder = read_folder(texts)
     return LoadedSky(
-        sky_from_folder(folder, stations), doubts=tuple(hypatia.consistency_warnings(folder))
+        sky_from_folder(folder, stations), cautions=tuple(hypatia.consistency_warnings(folder))
     )
 
 

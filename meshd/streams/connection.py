@@ -50,24 +50,24 @@ class _Sent:
         return self.offset + len(self.data) + self.fin
 
 
-class _RoundTrips:
+class RttEstimator:
     """Measured round trips, and the time-out and the window that follow from them."""
 
     def __init__(self) -> None:
         self.window_bytes = FLIGHT_FIRST_BYTES
-        self._least = self._smooth = self._spread = 0
+        self.min_rtt = self.srtt = self.rttvar = 0
         self._timeout_ns = SECOND
 
     def measure(self, round_trip_ns: Duration, acked_bytes: int) -> None:
         """`acked_bytes` is 0 for a writer that does not use its window: that stays as it is."""
-        if not self._smooth:
-            self._least = self._smooth = round_trip_ns
-            self._spread = round_trip_ns // 2
-        self._least = min(self._least, round_trip_ns)
-        self._spread += (abs(round_trip_ns - self._smooth) - self._spread) // 4
-        self._smooth += (round_trip_ns - self._smooth) // 8
-        self._timeout_ns = self._smooth + max(RESEND_MIN_NS, 4 * self._spread)
-        is_queued = round_trip_ns > 2 * self._least + QUEUE_NS
+        if not self.srtt:
+            self.min_rtt = self.srtt = round_trip_ns
+            self.rttvar = round_trip_ns // 2
+        self.min_rtt = min(self.min_rtt, round_trip_ns)
+        self.rttvar += (abs(round_trip_ns - self.srtt) - self.rttvar) // 4
+        self.srtt += (round_trip_ns - self.srtt) // 8
+        self._timeout_ns = self.srtt + max(RESEND_MIN_NS, 4 * self.rttvar)
+        is_queued = round_trip_ns > 2 * self.min_rtt + QUEUE_NS
         window = self.window_bytes + (-acked_bytes // 2 if is_queued else acked_bytes)
         self.window_bytes = min(max(window, FLIGHT_MIN_BYTES), WINDOW_BYTES)
 
@@ -90,7 +90,7 @@ class Connection:
         self._flight: deque[_Sent] = deque()
         self._offset = 0
         self._limit = WINDOW_BYTES
-        self._round_trips = _RoundTrips()
+        self._rtt = RttEstimator()
         self._resend_at: Instant = 0
         self._timeouts = 0
         self._again: list[_Sent] = []
@@ -98,7 +98,7 @@ class Connection:
         self._readable: deque[bytes] = deque()
         self._early: dict[int, Segment] = {}
         self._early_bytes = 0
-        self._received = self._read = self._told_ack = self._told_read = 0
+        self._received = self._read = self._reported_ack = self._reported_read = 0
         self._has_fin = False
         self._ack_at: Instant | None = None if target is None else now
 
@@ -166,7 +166,7 @@ class Connection:
             # The first alone: the others may only be waiting for a contact.
             self._again = self._again or [self._flight[0]]
             self._timeouts += 1
-            self._resend_at = now + self._round_trips.timeout_ns(self._timeouts)
+            self._resend_at = now + self._rtt.timeout_ns(self._timeouts)
         for sent in self._again:
             sent.is_resent = True
         leaving = [*self._again, *self._cut(now)]
@@ -176,7 +176,7 @@ class Connection:
         if leaving:
             self._spoke_at = now
             self._ack_at = None
-            self._told_ack, self._told_read = self._received, self._read
+            self._reported_ack, self._reported_read = self._received, self._read
         state = self._received, self._read + WINDOW_BYTES, self.target
         return [Segment(self.stream, sent.offset, sent.data, sent.fin, *state) for sent in leaving]
 
@@ -192,8 +192,8 @@ class Connection:
     def _owes_ack(self, now: Instant) -> bool:
         return (
             now >= min(self._keepalive_at, now + 1 if self._ack_at is None else self._ack_at)
-            or self._received - self._told_ack >= FLIGHT_MIN_BYTES
-            or self._read - self._told_read >= WINDOW_BYTES // 4
+            or self._received - self._reported_ack >= FLIGHT_MIN_BYTES
+            or self._read - self._reported_read >= WINDOW_BYTES // 4
         )
 
     def _cut(self, now: Instant) -> list[_Sent]:
@@ -201,14 +201,14 @@ class Connection:
         new: list[_Sent] = []
         while (self._unsent or self._is_finishing) and not self._is_fin_sent:
             size = min(len(self._unsent), SEGMENT_BYTES_MAX, self._limit - self._offset)
-            is_full = self.flight_bytes >= self._round_trips.window_bytes
+            is_full = self.flight_bytes >= self._rtt.window_bytes
             if is_full or len(self._flight) >= SEGMENTS_MAX or (self._unsent and size <= 0):
                 break
             data = bytes(memoryview(self._unsent)[:size])
             del self._unsent[:size]
             self._is_fin_sent = self._is_finishing and not self._unsent
             if not self._flight:
-                self._resend_at = now + self._round_trips.timeout_ns(0)
+                self._resend_at = now + self._rtt.timeout_ns(0)
             new.append(_Sent(self._offset, data, self._is_fin_sent, now))
             self._flight.append(new[-1])
             self._offset = new[-1].end
@@ -224,10 +224,10 @@ class Connection:
             self._again = [sent for sent in self._flight if not sent.is_resent]
         elif not any(sent.is_resent for sent in acked):  # Karn's rule
             size = acked[-1].end - acked[0].offset
-            was_used = 2 * (self.flight_bytes + size) > self._round_trips.window_bytes
-            self._round_trips.measure(now - acked[-1].at, size * was_used)
+            was_used = 2 * (self.flight_bytes + size) > self._rtt.window_bytes
+            self._rtt.measure(now - acked[-1].at, size * was_used)
         self._timeouts = 0
-        self._resend_at = now + self._round_trips.timeout_ns(0)
+        self._resend_at = now + self._rtt.timeout_ns(0)
 
     def _on_bytes(self, segment: Segment) -> None:
         offset = segment.offset

@@ -44,7 +44,7 @@ class Trust:
         self._revoked: dict[NodeId, frozenset[int]] = {}
         self._certificates: dict[NodeId, Certificate] = {}
         """Certificates that were valid when they were shown."""
-        self._barred: dict[NodeId, str] = {}
+        self._excluded: dict[NodeId, str] = {}
         """Of these, the nodes whose certificate is no longer valid, with the code."""
         self._next_expiry: Instant | None = None
 
@@ -79,7 +79,7 @@ class Trust:
 
     def distrust_reason(self, node: NodeId) -> str:
         """Why a node that was certified once is barred; "" for any other."""
-        return self._barred.get(node, "")
+        return self._excluded.get(node, "")
 
     @property
     def revoked(self) -> dict[NodeId, tuple[int, ...]]:
@@ -117,7 +117,7 @@ class Trust:
 
     def _remember(self, node: NodeId, certificate: Certificate) -> None:
         self._certificates[node] = certificate
-        self._barred.pop(node, None)
+        self._excluded.pop(node, None)
         if self._next_expiry is None or certificate.not_after < self._next_expiry:
             self._next_expiry = certificate.not_after
 
@@ -126,14 +126,14 @@ class Trust:
         effects: list[Effect] = []
         for node, certificate in sorted(self._certificates.items()):
             code = invalid_reason(certificate, now, self._revoked)
-            if code in ("", "certificate-not-yet") or node in self._barred:
+            if code in ("", "certificate-not-yet") or node in self._excluded:
                 continue
-            self._barred[node] = code
+            self._excluded[node] = code
             effects.append(Note(code, {"node": node, "serial": certificate.serial}))
             if node != self._me:
                 effects.append(TrustRevoked(node, code))
         expiries = (
-            c.not_after for node, c in self._certificates.items() if node not in self._barred
+            c.not_after for node, c in self._certificates.items() if node not in self._excluded
         )
         self._next_expiry = min(expiries, default=None)
         return effects

@@ -33,7 +33,7 @@ from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished, ShardL
 from meshd.workers.pipe import Assignment
 from meshd.workers.process import WorkerProcess
 from meshd.workers.scratch import scratch_folder
-from protocols.bounds import PUSHED_BYTES_MAX, SAID_MAX
+from protocols.bounds import PUSHED_BYTES_MAX, STDERR_CHARACTERS_MAX
 from protocols.errors import MeshError
 from protocols.types import SECOND, Cid, Duration
 
@@ -344,19 +344,21 @@ class _Run:
         if self.shard.options.live_output and self.output is not None:
             self._post_stdout(self.output)
         while self.stderr_bytes < STDERR_BYTES_MAX:
-            data = worker.stderr(self.stderr_bytes, SAID_MAX)
+            data = worker.stderr(self.stderr_bytes, STDERR_CHARACTERS_MAX)
             if not data:
                 return
             self.stderr_bytes += len(data)
             full = self.stderr_bytes >= STDERR_BYTES_MAX
             note = "\n[what it writes from here on is not passed on]\n" if full else ""
-            text = data.decode("utf-8", "replace")[: SAID_MAX - len(note)] + note
+            text = data.decode("utf-8", "replace")[: STDERR_CHARACTERS_MAX - len(note)] + note
             self.post(ShardLogged(self.shard.run, text))
 
     def _post_stdout(self, output: Path) -> None:
         with contextlib.suppress(OSError), output.open("rb") as file:  # it has not begun
             file.seek(self.stdout_bytes)
-            while self.stdout_bytes < STDERR_BYTES_MAX and (data := file.read(SAID_MAX)):
+            while self.stdout_bytes < STDERR_BYTES_MAX and (
+                data := file.read(STDERR_CHARACTERS_MAX)
+            ):
                 self.post(ShardLogged(self.shard.run, data.decode("latin-1"), self.stdout_bytes))
                 self.stdout_bytes += len(data)
 

@@ -136,7 +136,7 @@ class WorkerProcess:
 
     def used_bytes(self) -> int:
         """Resident memory beyond what it held when it was set to work, descendants included."""
-        return self._resident() - self._base_bytes
+        return self._resident_bytes() - self._base_bytes
 
     def exceeds_disk_limits(self, files_max: int) -> bool:
         """Whether its program keeps more than `files_max` files, or more bytes than its limits of
@@ -194,7 +194,7 @@ class WorkerProcess:
     def _errors(self) -> Path:
         return self.folder.with_name(self.folder.name + ".stderr")
 
-    def _resident(self) -> int:
+    def _resident_bytes(self) -> int:
         assert self._process is not None
         total = 0
         try:

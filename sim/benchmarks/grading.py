@@ -36,7 +36,7 @@ BUILT_IN_RULES = ("delay", "hops")
 Pair = tuple[int, int]
 
 
-class Way(NamedTuple):
+class GradedPath(NamedTuple):
     """The sites of a path, none without one; its delay; the sites whose links were read."""
 
     path: tuple[int, ...]
@@ -98,7 +98,7 @@ class Exam:
         self,
         plan: ContactPlan,
         names: tuple[str, str],
-        ways: list[list[Way]],
+        ways: list[list[GradedPath]],
         seconds: tuple[float, float],
     ) -> Grade:
         ground_ms = [great_circle_rtt_ms(plan, *pair, plan.start) / 2 for pair in self.pairs]
@@ -135,14 +135,14 @@ def _quantile(values: list[float], share: float) -> float | None:
     return value if math.isfinite(value) else None
 
 
-def _finder(plan: ContactPlan, rule: str | UserFunction) -> Callable[[Pair, Instant], Way]:
+def _finder(plan: ContactPlan, rule: str | UserFunction) -> Callable[[Pair, Instant], GradedPath]:
     if isinstance(rule, UserFunction):
         check_rule(replace(plan, routing=rule))
         find = partial(_by_rule, OwnRule(plan, rule))
     else:
         find = partial(_earliest if rule == "delay" else _fewest_hops, plan)
 
-    def way(pair: Pair, at: Instant) -> Way:
+    def way(pair: Pair, at: Instant) -> GradedPath:
         found = find(pair, at)
         is_lost = found.delay_ns > LIFETIME_NS or len(found.path) > HOP_LIMIT_MAX + 1
         return found._replace(path=()) if is_lost else found
@@ -150,20 +150,24 @@ def _finder(plan: ContactPlan, rule: str | UserFunction) -> Callable[[Pair, Inst
     return way
 
 
-def _by_rule(rule: OwnRule, pair: Pair, at: Instant) -> Way:
+def _by_rule(rule: OwnRule, pair: Pair, at: Instant) -> GradedPath:
     hops, why, sites_read = rule.follow(pair, at)
     if why:
-        return Way((), 0, sites_read)
-    return Way((pair[0], *(hop.node for hop in hops)), hops[-1].arrive - at, sites_read)
+        return GradedPath((), 0, sites_read)
+    return GradedPath((pair[0], *(hop.node for hop in hops)), hops[-1].arrive - at, sites_read)
 
 
-def _earliest(plan: ContactPlan, pair: Pair, at: Instant) -> Way:
+def _earliest(plan: ContactPlan, pair: Pair, at: Instant) -> GradedPath:
     hops = earliest_arrival_at(plan, pair[0], at, EMPTY, pair[1]).path(pair[1])
     if not hops:
-        return Way((), 0, plan.n_sites)
-    return Way((pair[0], *(hop.node for hop in hops)), hops[-1].arrive - at, plan.n_sites)
+        return GradedPath((), 0, plan.n_sites)
+    return GradedPath((pair[0], *(hop.node for hop in hops)), hops[-1].arrive - at, plan.n_sites)
 
 
-def _fewest_hops(plan: ContactPlan, pair: Pair, at: Instant) -> Way:
+def _fewest_hops(plan: ContactPlan, pair: Pair, at: Instant) -> GradedPath:
     route = snapshot_route(plan, *pair, at, objective_of("hops"))
-    return Way(route.path, route.one_way_ns, plan.n_sites) if route else Way((), 0, plan.n_sites)
+    return (
+        GradedPath(route.path, route.one_way_ns, plan.n_sites)
+        if route
+        else GradedPath((), 0, plan.n_sites)
+    )

@@ -1,6 +1,6 @@
 """Moving clients of a served model, beside fibre to the nearest region on the ground.
 
-Satellites are chosen by the keeper's own `Seating`, for every hand-over of every client. Around a
+Satellites are chosen by the keeper's own assigner, for every hand-over of every client. Around a
 sample of hand-overs the frames go event by event through the client's own `FrameSession`; all other
 frames follow by arithmetic, from the light time at each second. Software takes no time here, links
 have no rate, and replicas no queue: `busiest` says how far that holds.
@@ -27,18 +27,18 @@ from meshd.contacts.trajectory import FloatArray, IntArray
 from meshd.placement.succession import AHEAD_NS
 from meshd.routing.earliest_arrival import earliest_arrival_at
 from meshd.routing.overlay import Overlay
+from meshd.serving.assignments import ReplicaAssigner
 from meshd.serving.choice import serving_nodes
+from meshd.serving.coverage import PlaceCoverage
 from meshd.serving.frame_session import FrameSession
-from meshd.serving.outlook import Outlook
-from meshd.serving.seats import Seating
 from meshd.sky import find_city
 from meshd.sky.stations import EARTH_MEAN_RADIUS_KM, ecef_km, to_inertial
 from protocols.jobspec import RegionSpec
-from protocols.serve import Directory, Inferred, Seat
+from protocols.serve import Directory, Inferred, ReplicaAssignment
 from protocols.types import MILLISECOND, SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant, NodeId
 from sim.engine.links import HANDSHAKE_LIGHT_TIMES
 
-GREETING_LIGHT_TIMES = HANDSHAKE_LIGHT_TIMES + 2
+HANDSHAKE_LIGHT_TIMES = HANDSHAKE_LIGHT_TIMES + 2
 """Until both ends have the link and have heard each other's hello."""
 
 FIBRE_INDEX = 1.468
@@ -84,7 +84,7 @@ class Switch(NamedTuple):
 
     @property
     def greeting_ns(self) -> Duration:
-        return GREETING_LIGHT_TIMES * self.after_ns
+        return HANDSHAKE_LIGHT_TIMES * self.after_ns
 
     def outage_ns(self, antennas: int) -> Duration:
         return self.greeting_ns if antennas == 1 else self.unseen_ns
@@ -170,7 +170,7 @@ class _Client:
         self._trajectory = plan.trajectory
         in_view = visible_from_centre(plan.trajectory, region, policy).by_site
         passes = {NodeId(str(site)): spans for site, spans in in_view.items()}
-        self._outlook = Outlook(dict.fromkeys(passes, 0), passes)
+        self._coverage = PlaceCoverage(dict.fromkeys(passes, 0), passes)
 
     def light_ns(self, sites: IntArray, instants: IntArray) -> FloatArray:
         ground = region_centre(self.region, instants) * region_radius_km(self.region)
@@ -179,20 +179,20 @@ class _Client:
 
     def follow(self, loading_ns: Duration) -> tuple[int, list[Switch]]:
         """The first satellite, and all hand-overs. The keeper looks whenever it has a reason."""
-        seating = Seating("", [0], spares=False)
+        seating = ReplicaAssigner("", [0], spares=False)
         now = self._plan.start
         switches = list[Switch]()
         ready_at: dict[NodeId, Instant] = {}
         first = 0
         while now < self._plan.end:
             loaded = {node for node, at in ready_at.items() if at <= now}
-            for change in seating.advance(self._outlook, partial(_is_among, loaded), now):
+            for change in seating.advance(self._coverage, partial(_is_among, loaded), now):
                 if change.before is None:
                     first = int(change.after)
                 else:
                     switches.append(self._switch(change.before, change.after, now))
-            (seat,) = seating.seats
-            stay = self._outlook.pass_at(seat.holder, now)
+            (seat,) = seating.assignments
+            stay = self._coverage.pass_at(seat.holder, now)
             due = now + SECOND if stay is None else max(stay[1] - AHEAD_NS, now + SECOND)
             if seat.successor is not None and seat.switch_at is not None:
                 ready_at = {seat.successor: ready_at.get(seat.successor, now + loading_ns)}
@@ -203,9 +203,9 @@ class _Client:
     def _switch(self, before: NodeId, after: NodeId, at: Instant) -> Switch:
         sites = np.array([int(before), int(after)])
         before_ns, after_ns = map(round, self.light_ns(sites, np.array([at, at])).tolist())
-        ends = [finish for begin, finish in self._outlook.passes[before] if begin <= at]
-        risen, _ = self._outlook.pass_at(after, at) or (at, at)
-        unseen_ns = max(0, risen + GREETING_LIGHT_TIMES * after_ns - at)
+        ends = [finish for begin, finish in self._coverage.passes[before] if begin <= at]
+        risen, _ = self._coverage.pass_at(after, at) or (at, at)
+        unseen_ns = max(0, risen + HANDSHAKE_LIGHT_TIMES * after_ns - at)
         dark_ns = max(0, at - max(ends, default=at))
         return Switch(at, int(before), int(after), before_ns, after_ns, dark_ns, unseen_ns)
 
@@ -226,7 +226,9 @@ class _FramesAround:
         self._load = load
         self._old = NodeId(str(switch.before))
         self._new = NodeId(str(switch.after))
-        self._directory = Directory("", None, (Seat("", 0, self._old, self._new, switch.at),))
+        self._directory = Directory(
+            "", None, (ReplicaAssignment("", 0, self._old, self._new, switch.at),)
+        )
         keeps_old = antennas > 1 and not switch.unseen_ns
         self._old_ends = switch.at + AROUND_NS if keeps_old else switch.at - switch.dark_ns
         self._new_begins = switch.at + switch.outage_ns(antennas)

@@ -18,11 +18,11 @@ from meshd.adapters.user_files import (
     read_user_text,
     with_user_functions,
 )
-from meshd.cli.offline import OfflineSource
 from meshd.cli.output import Catalog, Stations, print_table
 from meshd.contacts import LinkPolicy, policy_with, rules_of
 from meshd.intake.functions import UserFunction, functions_in, split_function_name
 from meshd.intake.places import split_places
+from meshd.offline import OfflineSource
 from meshd.routing.timeline import check_step
 from meshd.sky import Sky, format_time, parse_duration
 from meshd.sky.walker import WALKER_EPOCH

@@ -43,7 +43,7 @@ from sim.outcomes.outcome import Outcome
 from sim.outcomes.parity import ParityResult, compare_outcomes
 from sim.outcomes.result import (
     RunResult,
-    lateness_doubt,
+    lateness_warning,
     result_rows,
     summarize_failed_run,
     summarize_run,
@@ -121,7 +121,7 @@ def run(
         _show_run(document.scenario, *runs[0], json)
     for folder in folders.values():
         print_status(f"report: {folder / REPORT_FILE}")
-    for doubt in filter(None, map(lateness_doubt, results)):
+    for doubt in filter(None, map(lateness_warning, results)):
         fail(f"{doubt} [fell-behind]", EXIT_USAGE)
     if not all(result.met for result in results) or not all(parity.holds for parity in parities):
         raise typer.Exit(EXIT_UNMET)

@@ -113,7 +113,7 @@ def studying(context: typer.Context) -> Iterator[StudyCommand]:
 
 def open_options(options: dict[str, Any], places: Sequence[str], duration: str) -> Study:
     """The study of the options that name a sky. Raises what `open_study` raises."""
-    from meshd.cli.offline import OfflineSource
+    from meshd.offline import OfflineSource
     from sim.research.study import open_study
 
     if "plan" not in options and bool(options["constellation"]) == bool(options["catalog"]):

@@ -14,15 +14,7 @@ from meshd.cli.output import Catalog, Constellation, LinkRules, PlanFile, Statio
 from meshd.intake.functions import is_function_name
 from protocols.errors import InputError
 from sim.cli.options import JsonOption
-from sim.cli.studies import (
-    NoOut,
-    Out,
-    RainRules,
-    Start,
-    StudyCommand,
-    format_gbps,
-    studying,
-)
+from sim.cli.studies import NoOut, Out, RainRules, Start, StudyCommand, format_gbps, studying
 from sim.report.study_folder import Findings
 
 if TYPE_CHECKING:

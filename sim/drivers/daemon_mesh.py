@@ -37,11 +37,7 @@ from sim.drivers.commands import (
 from sim.engine.identity import node_id
 from sim.invariants.packets import check_packet_conservation
 from sim.outcomes.outcome import LetterOutcome, Outcome, PacketOutcome, Sample
-from sim.outcomes.recorder import (
-    JobLog,
-    OutcomeRecorder,
-    job_outcome,
-)
+from sim.outcomes.recorder import JobLog, OutcomeRecorder, job_outcome
 from sim.outcomes.samples import NodeSnapshot, census_of, samples_of
 from sim.scenario.actions import (
     Action,
@@ -103,7 +99,7 @@ class DaemonMesh(ABC):
         self._lived: dict[str, None] = {}
         """Daemons that were ever started."""
         self._samples: list[Sample] = []
-        self._bar = SetPartitions()
+        self._exclude = SetPartitions()
         self._table: dict[type, Callable[[Any], Coroutine[Any, Any, str | None]]] = {
             Send: self._send,
             Ping: self._send,
@@ -302,19 +298,19 @@ class DaemonMesh(ABC):
     # --- faults ---------------------------------------------------------------------------------
 
     async def _bars(self, bar: SetPartitions) -> None:
-        self._bar = bar
+        self._exclude = bar
         await self._ask([(host, bar) for host in self.groups])
 
     async def _stand_between(self, parted: tuple[str, ...]) -> None:
-        await self._bars(replace(self._bar, isolated_group=parted))
+        await self._bars(replace(self._exclude, isolated_group=parted))
 
     async def _outage(self, names: tuple[str, ...], *, out: bool) -> None:
-        others = tuple(name for name in self._bar.isolated_each if name not in names)
-        await self._bars(replace(self._bar, isolated_each=others + names if out else others))
+        others = tuple(name for name in self._exclude.isolated_each if name not in names)
+        await self._bars(replace(self._exclude, isolated_each=others + names if out else others))
 
     async def _cut(self, between: tuple[str, str], *, cut: bool) -> None:
-        others = tuple(ends for ends in self._bar.cuts if set(ends) != set(between))
-        await self._bars(replace(self._bar, cuts=(*others, between) if cut else others))
+        others = tuple(ends for ends in self._exclude.cuts if set(ends) != set(between))
+        await self._bars(replace(self._exclude, cuts=(*others, between) if cut else others))
 
     async def _each(self, action: Any, order: Callable[[str], Command[None]]) -> None:
         for name in as_names(action.nodes):

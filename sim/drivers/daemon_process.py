@@ -17,14 +17,7 @@ import msgspec
 import trio
 import trio.lowlevel
 
-from meshd.core import (
-    LetterKept,
-    LetterSettled,
-    Note,
-    PayloadArrived,
-    PayloadLost,
-    ReportJob,
-)
+from meshd.core import LetterKept, LetterSettled, Note, PayloadArrived, PayloadLost, ReportJob
 from meshd.daemon.driver import Notification
 from meshd.daemon.up import first_error
 from meshd.demo.fleet import HeldClock, open_fleet

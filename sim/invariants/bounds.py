@@ -33,7 +33,7 @@ from meshd.letters import mailbox, quotas
 from meshd.node import Node
 from meshd.placement import auction, broker, slots
 from protocols import LinkMessage
-from protocols.bounds import CHUNK_BYTES_MAX, DOUBTS_MAX, PAYLOAD_BYTES_MAX
+from protocols.bounds import CHUNK_BYTES_MAX, PAYLOAD_BYTES_MAX, SUSPICIONS_MAX
 from protocols.priority import Priority
 from protocols.types import MINUTE, Instant
 from sim.engine.host import Host
@@ -116,7 +116,7 @@ def _gossip(node: Node) -> tuple[Usage, ...]:
         ("what waits for a peer", queued, 3 * TABLE_MAX),
         ("records in doubt", len(tables.pending), WAITING_MAX + REFUSED_MAX),
         ("records wanted", len(tables.wants), WANTED_MAX),
-        ("neighbours missed", len(node.membership.missing), DOUBTS_MAX),
+        ("neighbours missed", len(node.membership.missing), SUSPICIONS_MAX),
     )
 
 

@@ -46,7 +46,7 @@ class RecordMonotonicity(Invariant):
         if "sequence" in host.waived:
             self._forgiven.add(host.id)
         if any(isinstance(effect, Note) and "serial" in effect.fields for effect in effects):
-            self._barred(host)
+            self._excluded(host)
         if isinstance(message, wire.Records):
             self._received(host, message, local_time)
 
@@ -66,7 +66,7 @@ class RecordMonotonicity(Invariant):
             same = self._said.setdefault((host.id, number), record.statement) == record.statement
             require(same, "no sequence number is used twice", host.name, number)
 
-    def _barred(self, host: Host) -> None:
+    def _excluded(self, host: Host) -> None:
         """A node whose certificate was revoked is forgotten, and starts anew when allowed again."""
         assert host.node is not None
         held = host.node.gossip.tables().statements

@@ -10,7 +10,7 @@ from sim.outcomes.metrics import compute_metrics, evaluate_expectations
 from sim.outcomes.outcome import LATENESS_COUNTER, Outcome
 from sim.scenario.schema import Expectation, Scenario
 
-DOUBTED_MS = 1_000.0
+LATENESS_MAX_MS = 1_000.0
 """What is not met by a run that was later than this may be the computer's doing."""
 
 
@@ -41,10 +41,10 @@ class RunResult(msgspec.Struct, frozen=True):
         return not self.broken and all(item.met for item in self.expectations)
 
 
-def lateness_doubt(result: RunResult) -> str:
+def lateness_warning(result: RunResult) -> str:
     """Why what was not met says nothing of the mesh; "" where it does."""
     late_ms = result.metrics.get(LATENESS_COUNTER, 0.0)
-    if result.met or late_ms <= DOUBTED_MS:
+    if result.met or late_ms <= LATENESS_MAX_MS:
         return ""
     return (
         f"this computer was {late_ms / 1_000:.1f} s late at worst, so what was not met may be its"

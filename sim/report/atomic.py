@@ -8,17 +8,12 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
-import uuid
 from collections.abc import Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from pathlib import Path
 
+from meshd.adapters.atomic_file import draft_of, replacing_file
 from protocols.errors import InputError
-
-
-def draft_of(path: Path, kind: str = "part") -> Path:
-    """Not by the process id: two machines, or two containers, have the same."""
-    return path.with_name(f".{path.name}.{kind}-{uuid.uuid4().hex[:12]}")
 
 
 def unwritable(path: Path, error: OSError) -> InputError:
@@ -37,15 +32,11 @@ def check_writable(folder: Path) -> None:
 
 def replace_file(path: Path, data: bytes) -> None:
     """Raises InputError "folder-unwritable"."""
-    draft = draft_of(path)
     try:
-        draft.write_bytes(data)
-        draft.replace(path)
+        with replacing_file(path) as file:
+            file.write(data)
     except OSError as error:
         raise unwritable(path, error) from None
-    finally:
-        with suppress(OSError):
-            draft.unlink(missing_ok=True)
 
 
 @contextmanager

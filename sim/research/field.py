@@ -19,9 +19,9 @@ import msgspec
 import numpy as np
 
 from meshd.adapters.user_files import read_user_text
-from meshd.cli.offline import OfflineSource
 from meshd.contacts.trajectory import FloatArray
 from meshd.names import not_found
+from meshd.offline import OfflineSource
 from meshd.sky.frames import latitudes_deg
 from meshd.sky.hypatia_presets import HYPATIA_SHELLS, hypatia_plus_grid, shell_tle
 from protocols.errors import InputError

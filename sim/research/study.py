@@ -9,11 +9,11 @@ from typing import TypeAlias
 
 import numpy as np
 
-from meshd.cli.offline import OfflineContext, OfflineSource
 from meshd.contacts import ContactPlan, LinkPolicy
 from meshd.contacts.trajectory import FloatArray
 from meshd.kernels.graph import ContactMultigraph
 from meshd.names import fold
+from meshd.offline import OfflineContext, OfflineSource
 from meshd.routing.answer import links_span
 from meshd.routing.graph import graph_of
 from meshd.sky import GroundStation, Sky, parse_duration, parse_time

@@ -10,12 +10,7 @@ from meshd.adapters.sky_files import check_memory, load_stations, read_sky_docum
 from meshd.contacts import ContactPlan, LinkPolicy, build_plan, plan_from_contacts, policy_with
 from meshd.contacts.link_policy import routing_of
 from meshd.routing.own_rule import check_rule
-from meshd.sky import (
-    Kind,
-    Sky,
-    parse_duration,
-    sky_from_preset,
-)
+from meshd.sky import Kind, Sky, parse_duration, sky_from_preset
 from meshd.sky.rules import SKY_RULES
 from meshd.sky.sources import LoadedSky, sky_from_documents
 from protocols.errors import MeshError

@@ -20,8 +20,9 @@ from typing import NamedTuple
 
 import msgspec
 
+from meshd.adapters.atomic_file import draft_of
 from protocols.errors import InputError
-from sim.report.atomic import check_writable, draft_of, replace_file, unwritable
+from sim.report.atomic import check_writable, replace_file, unwritable
 from sim.report.run_folder import (
     RESULT_FILE,
     FinishedRun,

@@ -11,7 +11,7 @@ from protocols.errors import MeshError, NotFound
 
 @pytest.mark.long
 def test_a_service_is_handed_over_with_its_state(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(region, "HAND_OVERS", 1)
+    monkeypatch.setattr(region, "HANDOVERS", 1)
     lines: list[str] = []
     facts = trio.run(region.region_demo, "London", lines.append)
     assert len(set(facts.satellites)) == len(facts.gaps_ms) + 1 >= 2

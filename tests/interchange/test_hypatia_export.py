@@ -201,7 +201,7 @@ def test_any_constellation_can_be_exported(tmp_path: Path, name: str, apart_ms: 
     write_files(tmp_path, write_folder(plan, sky, policy, SECOND))
     loaded = load_sky([str(tmp_path)])
     reloaded = loaded.sky
-    assert loaded.doubts == ()
+    assert loaded.cautions == ()
     for at in (start, start + 24 * HOUR):
         apart = sky.states(at)[0] - reloaded.states(at)[0]
         assert np.linalg.norm(apart[: sky.n_satellites], axis=1).max() < 17.0

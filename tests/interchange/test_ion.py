@@ -34,7 +34,7 @@ def test_a_plan_without_orbits_is_routed() -> None:
     loaded = read_ion(CHAIN, T0)
     plan = loaded.plan
     assert loaded.refused == ()
-    assert loaded.doubts == (
+    assert loaded.cautions == (
         "a link has one rate here, the lower of its two ways: lines 2 and 3 differ",
     )
     assert plan.names == ("1", "2", "3")
@@ -77,7 +77,7 @@ def test_a_range_from_the_higher_node_applies_to_one_direction() -> None:
     assert [plan.light_time_ns(*ends, 0) // SECOND for ends in ((0, 1), (1, 0))] == [1, 3]
     alone = read_ion(both + "a range +0 +9 2 1 3", 0)
     assert alone.plan.light_time_ns(0, 1, 0) == 3 * SECOND
-    assert "one way to ION, both here: lines 3" in alone.doubts[0]
+    assert "one way to ION, both here: lines 3" in alone.cautions[0]
 
 
 @pytest.mark.parametrize("line", ["@ 28.06.2026", "@", "@2026/02/30-00:00:00"])

@@ -11,7 +11,7 @@ from meshd.power.supply import Usage
 from protocols import JOB
 from protocols.cid import cid_of
 from protocols.job import Finished
-from protocols.receipt import BUNDLE_SHARDS_MAX, SignedReceipt, WorkReceipt, read_receipt
+from protocols.receipt import BATCH_SHARDS_MAX, SignedReceipt, WorkReceipt, read_receipt
 from protocols.types import SECOND, JobId, NodeId
 from sim.engine.identity import modelled_signer, modelled_verifier
 
@@ -65,7 +65,7 @@ def test_a_failure_needs_no_receipt() -> None:
     assert signer_of(ME).receipt(LEASE, result, None, 0, SECOND) is None
 
 
-@pytest.mark.parametrize("count", [2, 3, 17, BUNDLE_SHARDS_MAX])
+@pytest.mark.parametrize("count", [2, 3, 17, BATCH_SHARDS_MAX])
 def test_each_receipt_of_a_bundle_is_proved_alone_and_no_byte_can_change(count: int) -> None:
     node, job, big = NodeId("n" * 64), JobId("j" * 40), 1 << 40
     receipts = [

@@ -29,9 +29,9 @@ from meshd.jobs.verification import (
     DUPLICATE,
     SINGLE,
     VotingRule,
-    draw_copies,
     majority_output,
     rule_of,
+    sample_copies,
 )
 from meshd.placement import reputation as limits
 from meshd.placement.reputation import PENALTY_NS, Reputation
@@ -201,11 +201,11 @@ def test_a_stage_takes_the_agreed_output() -> None:
     ("verify", "copies"), [("none", 0), ("dup", 1), ("vote:3", 2), ("vote:7", 6), ("spot:1", 1)]
 )
 def test_every_shard_has_the_copies_of_its_rule(verify: str, copies: int) -> None:
-    assert draw_copies(verify, 3, Random(1)) == tuple(s for s in range(3) for _ in range(copies))
+    assert sample_copies(verify, 3, Random(1)) == tuple(s for s in range(3) for _ in range(copies))
 
 
 def test_spot_checks_draw_their_share() -> None:
-    drawn = draw_copies("spot:0.25", 10_000, Random(1))
+    drawn = sample_copies("spot:0.25", 10_000, Random(1))
     assert len(set(drawn)) == len(drawn)
     assert 2_300 < len(drawn) < 2_700
     assert rule_of("spot:0.25") == DUPLICATE and rule_of("none") == SINGLE

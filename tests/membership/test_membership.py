@@ -21,7 +21,7 @@ from meshd.core import (
 )
 from meshd.membership.membership import MISSED_NS, REFUTED_NS, RETURN_NS, SPARED_NS, Membership
 from meshd.routing.router import Router
-from protocols.bounds import DOUBTS_MAX
+from protocols.bounds import SUSPICIONS_MAX
 from protocols.record import LinkState, Presence, StandingLink, Suspicion, SuspicionReport
 from protocols.tag import tag_of
 from protocols.types import MILLISECOND, SECOND, Instant, LinkId, NodeId
@@ -276,9 +276,9 @@ def test_an_unknown_node_is_not_suspected() -> None:
 
 def test_missing_neighbours_are_bounded() -> None:
     harness = MembershipHarness()
-    for number in range(DOUBTS_MAX + 10):
+    for number in range(SUSPICIONS_MAX + 10):
         harness.tell(LinkLost(None, NodeId(f"X{number}"), False, "dial-timeout"))
-    assert len(harness.membership._missing) == DOUBTS_MAX
+    assert len(harness.membership._missing) == SUSPICIONS_MAX
 
 
 def test_a_node_that_announces_its_end_has_left_until_it_returns() -> None:

@@ -60,7 +60,7 @@ def apply_event(loads: LoadTable, node: NodeId, event: tuple[object, ...], now: 
         case ("blame",):
             loads.penalize(node, now)
         case ("bar",):
-            loads.bar(node)
+            loads.exclude(node)
 
 
 @given(steps)

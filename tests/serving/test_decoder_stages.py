@@ -20,11 +20,11 @@ from meshd.models.package import package_decoder
 from meshd.models.stage_graph import StageGraph
 from meshd.workers.child import decoder_stage
 from meshd.workers.child.chat_text import ChatText
-from meshd.workers.child.decoder_stage import DecoderStage, draw
+from meshd.workers.child.decoder_stage import DecoderStage, sample_token
 from meshd.workers.child.frame_model import FrameModel
 from meshd.workers.child.onnx import load_session
 from meshd.workers.child.tensors import pack_tensors, unpack_tensors
-from meshd.workers.resident_calls import Reply, RunStep, Vocabulary, WriteRows
+from meshd.workers.model_calls import Reply, RunStep, Vocabulary, WriteRows
 from protocols.errors import MeshError
 from protocols.serve import Sampling
 
@@ -64,7 +64,7 @@ def test_a_chain_of_stages_gives_the_logits_of_the_equations(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     folder, seen = write_decoder(tmp_path / "m", kind, **more), []
-    monkeypatch.setattr(decoder_stage, "draw", lambda logits, *_: seen.append(logits) or 0)
+    monkeypatch.setattr(decoder_stage, "sample_token", lambda logits, *_: seen.append(logits) or 0)
     stages = [stage_of(folder, range(layer, layer + 1), bits) for layer in range(LAYERS)]
     for begin, end in ((0, 20), (20, 38), (38, 39), (20, 38), (39, 40)):
         data = b""
@@ -89,7 +89,7 @@ def test_a_spare_goes_on_with_the_same_bits(bits: int, tmp_path: Path) -> None:
 @pytest.mark.parametrize(("top_p", "kept"), [(1.0, 4), (0.75, 2), (0.0, 1)])
 def test_tokens_are_drawn_by_the_softmax_of_the_nucleus(top_p: float, kept: int) -> None:
     chances, sampling = np.array([0.5, 0.3, 0.15, 0.05]), Sampling(5, 0.5, top_p)
-    drawn = [draw(0.5 * np.log(chances), sampling, position) for position in range(2_000)]
+    drawn = [sample_token(0.5 * np.log(chances), sampling, position) for position in range(2_000)]
     counts, wanted = np.bincount(drawn), chances[:kept] / chances[:kept].sum()
     assert len(counts) == kept
     assert kept == 1 or chisquare(counts, 2_000 * wanted).pvalue > 0.001

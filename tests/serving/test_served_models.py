@@ -25,12 +25,12 @@ from meshd.client.connection import Client
 from meshd.client.upload import upload
 from meshd.config import Config
 from meshd.daemon import Daemon
-from meshd.daemon.applications import keepers, replicas
+from meshd.daemon.applications import controllers, replicas
 from meshd.examples import DIGITS
 from meshd.models.package import ModelPackage, package_decoder, package_onnx
 from meshd.workers.child.onnx import load_session
 from protocols.errors import MeshError
-from protocols.serve import CacheRows, Directory, Drawn, Load, Locate, Step, Usage
+from protocols.serve import CacheRows, Directory, Load, Locate, SampledToken, Step, Usage
 from protocols.types import NodeId
 from tests import patience
 from tests.daemon.conftest import DaemonGroup, open_daemons, until
@@ -132,23 +132,23 @@ async def test_a_client_is_told_of_its_quota_and_of_bad_frames(tmp_path: Path) -
 async def test_limits_refuse_and_odd_messages_end_no_daemon(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(keepers, "MODELS_MAX", 2)
+    monkeypatch.setattr(controllers, "MODELS_MAX", 2)
     monkeypatch.setattr(replicas, "REPLICAS_A_SLOT_MAX", 1)
     monkeypatch.setattr(replicas, "QUEUED_MAX", 2)
     package = package_onnx(DIGITS / "digits.onnx")
     async with star(tmp_path, "a") as (group, station):
         await serve(station, package, "one")
         kept, a = station.api.applications.serving, group.fleet.daemons["a"].context.me
-        spec, nobody = kept.keepers.kept["one"].deployment.spec, NodeId("nobody")
+        spec, nobody = kept.controllers.kept["one"].deployment.spec, NodeId("nobody")
         for odd in (
             Load(replace(spec, id=1), 5),
             Step(spec.id, 1, 0, nobody, ((nobody, None),), 0, 0, 0, b"", silent=(nobody,)),
             CacheRows(spec.id, 1, 0, 9, b"x"),
             Directory("one", None),
-            Drawn(1, 0, 0, 0, True),
+            SampledToken(1, 0, 0, 0, True),
         ):
             kept.messenger.send(a, odd)
-        kept.keepers.on_locate(nobody, Locate("one", Usage(node=nobody)))
+        kept.controllers.on_locate(nobody, Locate("one", Usage(node=nobody)))
         answers = await in_thread(lambda: list(Mesh(station.home).infer("one", IMAGES, window=64)))
         assert {answer.error and answer.error.code for answer in answers} == {None, "replica-busy"}
         await station.api.models.serve(ServeRequest("two", **package.fields, on=["a"]))

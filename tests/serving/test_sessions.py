@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from meshd.serving.frame_session import FrameSession
-from meshd.serving.generation import Drawing, Generation, SpokenText
-from protocols.serve import CacheMiss, Drawn, Inferred
+from meshd.serving.generation import Generation, SamplingParameters, StopFilter
+from protocols.serve import CacheMiss, Inferred, SampledToken
 from protocols.types import MILLISECOND, NodeId
 
 A, B, C = map(NodeId, "abc")
@@ -70,9 +70,9 @@ def test_an_answer_is_the_same_when_caches_are_lost_and_steps_are_doubled(seed: 
     wanted = prompt = [rng.randrange(1_000) for _ in range(rng.choice((1, 64, 150)))]
     for _ in range(40):
         wanted = [*wanted, next_token(wanted)]
-    generation, cache = Generation(1, 2, A, prompt, Drawing(0)), list[int]()
+    generation, cache = Generation(1, 2, A, prompt, SamplingParameters(0)), list[int]()
     steps = generation.begin()
-    while len(generation.said) < 40:
+    while len(generation.generated) < 40:
         step = steps.pop(0)
         if rng.random() < 0.1:  # a spare with some of the rows takes over
             cache, steps = cache[: rng.randrange(len(cache) + 1)], steps + generation.retry()
@@ -81,29 +81,31 @@ def test_an_answer_is_the_same_when_caches_are_lost_and_steps_are_doubled(seed: 
         else:
             end = step.position + step.tokens
             cache[step.position : end] = struct.unpack(f"<{step.tokens}q", step.data)
-            drawn = Drawn(2, end, next_token(cache[:end]), 0, True)
-            if step.sampling and generation.on_drawn(drawn):
+            drawn = SampledToken(2, end, next_token(cache[:end]), 0, True)
+            if step.sampling and generation.on_sampled(drawn):
                 steps += generation.proceed()
-                assert not generation.on_drawn(drawn)
+                assert not generation.on_sampled(drawn)
     assert generation.tokens == wanted
 
 
 def test_a_planned_hand_over_waits_until_the_cache_is_copied() -> None:
-    generation, loaded = Generation(1, 2, A, [0], Drawing(0)), [(A, 0), (B, 0)]
+    generation, loaded = Generation(1, 2, A, [0], SamplingParameters(0)), [(A, 0), (B, 0)]
     generation.follow(((A, None),), loaded)
     for is_copied, route in ((True, (A, B)), (False, (A, B)), (True, (B, A))):
-        generation.on_drawn(Drawn(2, len(generation.tokens), 0, 0, is_copied))
+        generation.on_sampled(SampledToken(2, len(generation.tokens), 0, 0, is_copied))
         generation.follow(((B, A),), loaded)
         assert generation.route == (route,)
 
 
 def test_penalties_are_those_of_openai() -> None:
-    drawing = Drawing(0, presence_penalty=0.5, frequency_penalty=1.0, logit_bias={3: 10.0})
+    drawing = SamplingParameters(
+        0, presence_penalty=0.5, frequency_penalty=1.0, logit_bias={3: 10.0}
+    )
     assert dict(drawing.sampling([3, 4, 4]).biases) == {3: 8.5, 4: -2.5}
 
 
 def test_text_holds_back_half_characters_and_what_may_become_a_stop() -> None:
-    spoken = SpokenText(("END",))
+    spoken = StopFilter(("END",))
     texts = ("a\ufffd", "aé", "aé E", "aé EN", "aé ENT E", "aé ENT END x")
     assert [spoken.advance(text) for text in texts] == ["a", "é", " ", "", "ENT ", ""]
     assert spoken.has_stopped

@@ -51,7 +51,7 @@ def test_nodes_have_their_numbers_in_the_folder() -> None:
     assert loaded.sky.stations[1].altitude_km == pytest.approx(0.04)
     positions, _ = loaded.sky.states(EPOCH)
     assert positions[0] == pytest.approx((EARTH_RADIUS_KM + 630, 0, 0), abs=20)
-    assert loaded.doubts == ()
+    assert loaded.cautions == ()
 
 
 def test_basic_stations_take_precedence_and_isls_are_optional() -> None:
@@ -64,10 +64,10 @@ def test_an_altitude_that_contradicts_the_mean_motion_is_reported() -> None:
     """As in Hypatia's own Starlink: 15.19 revolutions a day are 509 km, not 550."""
     texts = folder(turns=15.19, name="Starlink-550")
     texts["description.txt"] = "max_isl_length_m=5016591.2330984278\n"
-    doubts = sky_from_hypatia(texts).doubts
+    doubts = sky_from_hypatia(texts).cautions
     assert len(doubts) == 2 and all("an orbit at 509 km, but" in line for line in doubts)
     assert "one at 550 km" in doubts[0] and "'Starlink-550 0' is of one at 550 km" in doubts[1]
-    assert sky_from_hypatia(folder(turns=13.66, name="Starlink-550")).doubts
+    assert sky_from_hypatia(folder(turns=13.66, name="Starlink-550")).cautions
 
 
 def test_shorter_lasers_and_rounded_nodes_contradict_nothing() -> None:
@@ -77,15 +77,15 @@ def test_shorter_lasers_and_rounded_nodes_contradict_nothing() -> None:
     line = texts["tles.txt"].splitlines()[6]
     moved = f"{line[:17]}359.9999{line[25:68]}"
     texts["tles.txt"] = texts["tles.txt"].replace(line, moved + str(checksum(moved)))
-    assert sky_from_hypatia(texts).doubts == ()
+    assert sky_from_hypatia(texts).cautions == ()
     whole = texts["tles.txt"].replace("3 4\n", "1 12\n", 1)
-    assert sky_from_hypatia(texts | {"tles.txt": whole}).doubts == ()
+    assert sky_from_hypatia(texts | {"tles.txt": whole}).cautions == ()
 
 
 def test_exchanged_numbers_in_the_first_line_are_reported() -> None:
     texts = folder()
     texts["tles.txt"] = "4 3\n" + texts["tles.txt"].partition("\n")[2]
-    (doubts,) = sky_from_hypatia(texts).doubts
+    (doubts,) = sky_from_hypatia(texts).cautions
     assert "says 4 planes of 3" in doubts and "exchanged?" in doubts
 
 

@@ -18,7 +18,7 @@ from meshd.daemon import Daemon
 from meshd.daemon.applications import streams
 from meshd.daemon.applications.tunnel_exit import EXPOSURES_MAX
 from protocols.errors import MeshError
-from protocols.serve import PULSE, PULSE_ANSWER
+from protocols.serve import HEARTBEAT, HEARTBEAT_REPLY
 from protocols.stream import Target
 from protocols.types import SECOND, PacketId
 from tests import patience
@@ -169,8 +169,8 @@ async def test_garbage_and_too_many_streams_are_refused(
         near.driver.post(PayloadOffered(PacketId("p"), far.context.me, "stream", b"\xc1", SECOND))
         await until(lambda: far.api.events.counts["bad-message"] == 1)
         opened = [near.api.applications.streams.open(far.context.me, Target("serve"))]
-        opened[0].send_datagram(PULSE)
-        assert await opened[0].receive_datagram() == PULSE_ANSWER
+        opened[0].send_datagram(HEARTBEAT)
+        assert await opened[0].receive_datagram() == HEARTBEAT_REPLY
         opened.append(near.api.applications.streams.open(far.context.me, Target("serve")))
         with pytest.raises(MeshError, match="2 with one node"):
             near.api.applications.streams.open(far.context.me, Target("serve"))

@@ -28,7 +28,7 @@ from meshd.core import (
     TimerFired,
     TrustRevoked,
 )
-from meshd.forwarding.dialing import BARRED_RETRY_NS
+from meshd.forwarding.dialing import UNTRUSTED_RETRY_NS
 from meshd.forwarding.neighbours import Neighbours
 from meshd.gossip.gossip import Gossip
 from meshd.gossip.saved_statements import SAVED_ROW
@@ -348,7 +348,7 @@ def test_a_revoked_node_is_dialled_at_long_intervals_since_it_may_be_certified_a
     effects = harness.machine.handle(TrustRevoked(A, "certificate-revoked"), T0)
     assert CloseLink(LINK, "certificate-revoked") in effects
     at = harness.machine.next_deadline()
-    assert at == T0 + BARRED_RETRY_NS
+    assert at == T0 + UNTRUSTED_RETRY_NS
     assert harness.machine.handle(TimerFired(), at) == [OpenLink(A, ("/at/a",))]
     harness.machine.handle(LinkUp(LINK, A, True), at)
     harness.hello(ACME.certify(A, serial=8), at)

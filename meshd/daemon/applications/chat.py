@@ -12,14 +12,14 @@ import msgspec
 import trio
 
 from meshd.daemon.applications.gateway import Gateway, ModelClient, SessionReply
-from meshd.daemon.applications.residents import resident_with
+from meshd.daemon.applications.model_workers import model_worker_with
 from meshd.daemon.applications.streams import real_now
 from meshd.serving.choice import Route, route_of
-from meshd.serving.generation import Drawing, Generation, SpokenText
-from meshd.workers.resident import ResidentWorker
-from meshd.workers.resident_calls import DecodeTokens, EncodeChat, OpenModel
+from meshd.serving.generation import Generation, SamplingParameters, StopFilter
+from meshd.workers.model_calls import DecodeTokens, EncodeChat, OpenModel
+from meshd.workers.model_worker import ModelWorker
 from protocols.errors import InputError, MeshError
-from protocols.serve import MODEL_STAGES_MAX, CacheMiss, Drawn, DropCache, Rejected, Step
+from protocols.serve import MODEL_STAGES_MAX, CacheMiss, DropCache, Rejected, SampledToken, Step
 from protocols.types import MILLISECOND, SECOND, Cid, Duration, NodeId
 
 WAIT_S = 60.0
@@ -43,7 +43,7 @@ Say = Callable[[str], Awaitable[None]]
 class Question:
     model: str
     messages: list[dict[str, str]]
-    drawing: Drawing
+    sampling: SamplingParameters
     tokens_max: int | None = None
     stops: tuple[str, ...] = ()
 
@@ -78,14 +78,16 @@ class _Tokenizer:
         self.life = trio.CancelScope()
         self.opened = trio.Event()
         self.error = MeshError("crashed", "the model's tokenizer has ended")
-        self.worker: ResidentWorker | None = None
+        self.worker: ModelWorker | None = None
         self.stop_tokens: tuple[int, ...] = ()
         self.stop_texts: tuple[str, ...] = ()
 
     async def run(self, client: ModelClient, cid: Cid) -> None:
         try:
             with self.life:
-                async with resident_with(client.context, {"text": cid}, client.keeper) as worker:
+                async with model_worker_with(
+                    client.context, {"text": cid}, client.controller
+                ) as worker:
                     path = str(worker.folder / "text")
                     ends = await worker.ask(OpenModel("vocabulary", path, TEXT_MEMORY_BYTES))
                     self.worker = worker
@@ -163,7 +165,7 @@ class _Answer:
 
     async def run(self, number: int, prompt: list[int], tokens_max: int) -> Completion:
         client = self._client
-        drawing = self._question.drawing
+        drawing = self._question.sampling
         self._generation = Generation(self._model, number, client.context.me, prompt, drawing)
         try:
             reason = await self._generate(tokens_max)
@@ -172,29 +174,29 @@ class _Answer:
                 client.messenger.send(node, DropCache(self._model, number))
         client.count_answer(self._generation.route[0][0], None)
         speed = self._timing.speed(self._generation.route)
-        return Completion(len(prompt), len(self._generation.said), reason, speed)
+        return Completion(len(prompt), len(self._generation.generated), reason, speed)
 
     async def _generate(self, tokens_max: int) -> Literal["stop", "length"]:
         generation = self._generation
         tokenizer = self._tokenizer
-        spoken = SpokenText(self._question.stops + tokenizer.stop_texts)
+        spoken = StopFilter(self._question.stops + tokenizer.stop_texts)
         await self._send(generation.begin)
         while True:
             drawn = await self._next_token()
             self._timing.on_token(drawn.compute_ns, generation.route)
             has_stopped = drawn.token in tokenizer.stop_tokens
-            is_last = has_stopped or len(generation.said) >= tokens_max
+            is_last = has_stopped or len(generation.generated) >= tokens_max
             if not is_last:  # the stages work while the text is made
                 await self._send(generation.proceed)
             _, text = await tokenizer.ask(
-                DecodeTokens(generation.said[: -1 if has_stopped else None])
+                DecodeTokens(generation.generated[: -1 if has_stopped else None])
             )
             if piece := spoken.advance(text, is_final=is_last):
                 await self._say(piece)
             if is_last or spoken.has_stopped:
                 return "stop" if has_stopped or spoken.has_stopped else "length"
 
-    async def _next_token(self) -> Drawn:
+    async def _next_token(self) -> SampledToken:
         generation = self._generation
         began = real_now()
         retry_ns = RETRY_NS
@@ -202,7 +204,7 @@ class _Answer:
         while real_now() - began < TOKEN_S * SECOND:
             while self._replies:
                 match self._replies.pop(0):
-                    case Drawn() as drawn if generation.on_drawn(drawn):
+                    case SampledToken() as drawn if generation.on_sampled(drawn):
                         return drawn
                     case CacheMiss() as miss:
                         self._post(generation.on_miss(miss))
@@ -228,7 +230,7 @@ class _Answer:
             if client.spec.id != self._model:
                 raise MeshError("not-running", f"{client.name} was served anew during the answer")
             assert client.directory is not None
-            barred = client.barred
+            barred = client.excluded
             now = client.context.clock.now()
             if (route := route_of(client.directory, client.delays, barred, now)) is not None:
                 break
@@ -290,7 +292,7 @@ class _Timing:
             self._light_ns += self._ring[0]
             if stages != self._stages:
                 self._gaps_ns.append(max(0, now - self._last_at - self._last_ns))
-                self._client.count_hand_over(self._gaps_ns[-1])
+                self._client.count_handover(self._gaps_ns[-1])
             self._last_ns = now - self._last_at
         else:
             self._first_at = now

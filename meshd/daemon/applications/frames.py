@@ -99,7 +99,7 @@ class _FrameStream:
         directory = self._client.directory
         if directory is None or directory.spec is None:
             return
-        nodes = serving_nodes(directory, client.barred, client.context.clock.now())
+        nodes = serving_nodes(directory, client.excluded, client.context.clock.now())
         round_trips = {node: client.round_trip_ns(node) for node in nodes}
         for frame in self._frames.dispatch(round_trips, real_now()):
             assert frame.node is not None

@@ -15,16 +15,16 @@ from msgspec.structs import replace
 from meshd.daemon.applications.messenger import ModelMessenger
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.model_names import PublishedModel, find_model
-from meshd.serving.choice import PULSE_NS, Liveness
+from meshd.serving.choice import HEARTBEAT_NS, Liveness
 from protocols.errors import MeshError
 from protocols.serve import (
     CacheMiss,
     Directory,
-    Drawn,
     Inferred,
     Locate,
     ModelSpec,
     Rejected,
+    SampledToken,
     Usage,
 )
 from protocols.types import SECOND, Duration, NodeId
@@ -40,7 +40,7 @@ REFUSED_S = 0.5
 LOCATE_EVERY = 5
 """Pulses."""
 
-SessionReply: TypeAlias = Inferred | Rejected | Drawn | CacheMiss
+SessionReply: TypeAlias = Inferred | Rejected | SampledToken | CacheMiss
 
 
 class Session(Protocol):
@@ -67,7 +67,7 @@ class ModelClient:
         self.context = context
         self.messenger = messenger
         self.name = model.name
-        self.keeper = model.keeper
+        self.controller = model.controller
         self.directory: Directory | None = None
         self.delays: Mapping[NodeId, Duration] = {}
         """One way, in mission time."""
@@ -92,7 +92,7 @@ class ModelClient:
         return self.directory.spec
 
     @property
-    def barred(self) -> set[NodeId]:
+    def excluded(self) -> set[NodeId]:
         return self.liveness.silent.union(self._refusing)
 
     def round_trip_ns(self, node: NodeId) -> Duration:
@@ -103,7 +103,7 @@ class ModelClient:
     def seconds_to_switch(self) -> float:
         """Real time until the next planned hand-over."""
         clock = self.context.clock
-        seats = self.directory.seats if self.directory else ()
+        seats = self.directory.assignments if self.directory else ()
         waits = (clock.real_seconds_until(seat.switch_at or 0) for seat in seats)
         return min((wait_s for wait_s in waits if wait_s), default=math.inf)
 
@@ -126,12 +126,12 @@ class ModelClient:
         """With a gap: the first after a hand-over."""
         self._usage = replace(self._usage, answers=self._usage.answers + 1, node=node)
         if gap_ns is not None:
-            self.count_hand_over(gap_ns)
+            self.count_handover(gap_ns)
 
-    def count_hand_over(self, gap_ns: Duration) -> None:
+    def count_handover(self, gap_ns: Duration) -> None:
         usage = self._usage
         self._usage = replace(
-            usage, hand_overs=usage.hand_overs + 1, gap_ns=max(usage.gap_ns, gap_ns)
+            usage, handovers=usage.handovers + 1, gap_ns=max(usage.gap_ns, gap_ns)
         )
 
     def on_directory(self, directory: Directory) -> None:
@@ -158,17 +158,17 @@ class ModelClient:
             if not self.users and (is_stopped or trio.current_time() > self.used_at + LINGER_S):
                 return
             if tick % LOCATE_EVERY == 0:
-                self.messenger.send(self.keeper, Locate(self.name, self._usage))
+                self.messenger.send(self.controller, Locate(self.name, self._usage))
             if self.sessions:
                 self._look()
-                self._pulse()
-            await trio.sleep(PULSE_NS / SECOND)
+                self._send_heartbeats()
+            await trio.sleep(HEARTBEAT_NS / SECOND)
 
     def _look(self) -> None:
         context = self.context
         self.delays = context.node.router.peek_delays_from(context.me, context.clock.now())
 
-    def _pulse(self) -> None:
+    def _send_heartbeats(self) -> None:
         before = self.liveness.silent
         now = trio.current_time()
         self._refusing = {node: end for node, end in self._refusing.items() if end > now}
@@ -177,7 +177,7 @@ class ModelClient:
         nodes = sorted(awaited | (before & listed))
         self.liveness.on_pulses({n: self.round_trip_ns(n) * (n in self.delays) for n in nodes})
         for node in nodes:
-            self.messenger.pulse(node)
+            self.messenger.send_heartbeat(node)
         new = sorted(self.liveness.silent - before)
         behind_another = [node for node in new if self._is_cut_off(node)]
         for node in behind_another:
@@ -212,7 +212,7 @@ class Gateway:
         model = self.find(name, kind)
         if sum(client.users for client in self._clients.values()) >= SESSIONS_MAX:
             raise MeshError("watchers-full", f"{SESSIONS_MAX:,} clients use models here already")
-        key = model.name, model.keeper
+        key = model.name, model.controller
         client = self._clients.get(key)
         if client is None or (client.directory is not None and client.directory.spec is None):
             client = self._clients[key] = ModelClient(self._context, self._messenger, model)
@@ -240,8 +240,8 @@ class Gateway:
     async def _run(self, client: ModelClient) -> None:
         await client.run()
         client.ended.set()
-        if self._clients.get((client.name, client.keeper)) is client:
-            del self._clients[client.name, client.keeper]
+        if self._clients.get((client.name, client.controller)) is client:
+            del self._clients[client.name, client.controller]
 
     def on_directory(self, node: NodeId, directory: Directory) -> None:
         if (client := self._clients.get((directory.name, node))) is not None:

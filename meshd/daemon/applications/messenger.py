@@ -13,7 +13,7 @@ from meshd.daemon.applications.tasks import task_group
 from meshd.daemon.context import DaemonContext
 from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MeshError, ProtocolError
-from protocols.serve import MESSAGE_BYTES_MAX, PULSE, PULSE_ANSWER, SERVE, ServeMessage
+from protocols.serve import HEARTBEAT, HEARTBEAT_REPLY, MESSAGE_BYTES_MAX, SERVE, ServeMessage
 from protocols.stream import Target
 from protocols.types import NodeId
 
@@ -43,10 +43,10 @@ class ModelMessenger:
             return stream.reset(MeshError("streams-full", "too much waits to be sent"))
         stream.write(delimited(SERVE.encode(message)))
 
-    def pulse(self, node: NodeId) -> None:
+    def send_heartbeat(self, node: NodeId) -> None:
         """It overtakes all that waits, and the node's daemon answers it even while it computes."""
         if (stream := self._stream(node)) is not None:
-            stream.send_datagram(PULSE, always=True)
+            stream.send_datagram(HEARTBEAT, always=True)
 
     async def accept(self, stream: MeshStream) -> None:
         """A node opens another stream only when it has lost its last: the newest is the one."""
@@ -97,6 +97,6 @@ class ModelMessenger:
 
     async def _answer_pulses(self, stream: MeshStream, on_heard: Callable[[], None]) -> None:
         while True:
-            if await stream.receive_datagram() == PULSE:
-                stream.send_datagram(PULSE_ANSWER, always=True)
+            if await stream.receive_datagram() == HEARTBEAT:
+                stream.send_datagram(HEARTBEAT_REPLY, always=True)
             on_heard()

@@ -11,7 +11,7 @@ from starlette.responses import Response
 
 from meshd.daemon.applications.chat import Chats, Completion, Question
 from meshd.daemon.applications.tasks import task_group
-from meshd.serving.generation import Drawing
+from meshd.serving.generation import SamplingParameters
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
 from protocols.serve import TokenId
 
@@ -73,7 +73,7 @@ class _ChatRequest(msgspec.Struct):
         }
         if asked := [name for name, is_asked in unsupported.items() if is_asked]:
             raise InputError("bad-request", f"not supported here: {', '.join(asked)}")
-        drawing = Drawing(
+        drawing = SamplingParameters(
             seed=secrets.randbits(62) if self.seed is None else self.seed % (1 << 62),
             temperature=1.0 if self.temperature is None else self.temperature,
             top_p=1.0 if self.top_p is None else self.top_p,

@@ -10,26 +10,26 @@ import trio
 from msgspec.structs import replace
 
 from meshd.daemon.applications.messenger import ModelMessenger
-from meshd.daemon.applications.residents import MODEL_FILE, resident_with
+from meshd.daemon.applications.model_workers import MODEL_FILE, model_worker_with
 from meshd.daemon.applications.streams import real_now
 from meshd.daemon.context import DaemonContext
 from meshd.jobfiles.onnx_weights import WEIGHTS_FILE
 from meshd.serving.quota import RequestQuota
-from meshd.workers.resident import ResidentWorker
-from meshd.workers.resident_calls import FreeCache, OpenModel, RunFrames, RunStep, WriteRows
+from meshd.workers.model_calls import FreeCache, OpenModel, RunFrames, RunStep, WriteRows
+from meshd.workers.model_worker import ModelWorker
 from protocols.bounds import TEXT_MAX
 from protocols.errors import MeshError
 from protocols.features import accelerators_in
 from protocols.serve import (
     CacheMiss,
     CacheRows,
-    Drawn,
     DropCache,
     Infer,
     Inferred,
     Load,
     Rejected,
     ReplicaState,
+    SampledToken,
     Step,
     Unload,
 )
@@ -80,7 +80,7 @@ class _Cache:
     """Tokens."""
     is_own: bool = False
     """This stage computes for it, and is not only its spare."""
-    spare: NodeId | None = None
+    standby: NodeId | None = None
     copied: int = 0
 
 
@@ -90,7 +90,7 @@ class LoadedPart:
     def __init__(
         self, context: DaemonContext, messenger: ModelMessenger, keeper: NodeId, load: Load
     ) -> None:
-        self.keeper = keeper
+        self.controller = keeper
         self.lease = trio.move_on_at(trio.current_time() + LEASE_S)
         self.state: Literal["loading", "ready", "failed"] = "loading"
         self._context = context
@@ -114,7 +114,7 @@ class LoadedPart:
         part = self._spec.parts[self._stage]
         files = {MODEL_FILE: part.model} | ({WEIGHTS_FILE: part.weights} if part.weights else {})
         offered = tuple(accelerators_in(self._context.node.config.features))
-        async with resident_with(self._context, files, self.keeper) as worker:
+        async with model_worker_with(self._context, files, self.controller) as worker:
             path = str(worker.folder / MODEL_FILE)
             await worker.ask(OpenModel(spec.kind, path, spec.memory_bytes, spec.context, offered))
             self.state = "ready"
@@ -136,10 +136,10 @@ class LoadedPart:
         self._busy_ns = 0
         self._reported_at = now
         state = ReplicaState(self._spec.id, self._stage, self.state, busy, self._batches)
-        self._messenger.send(self.keeper, state)
+        self._messenger.send(self.controller, state)
         for session, cache in self._caches.items():
             if now - cache.used_at > CACHE_IDLE_NS:
-                self.take(self.keeper, DropCache(self._spec.id, session))
+                self.take(self.controller, DropCache(self._spec.id, session))
 
     def take(self, node: NodeId, work: Work) -> None:
         """Queue it, or tell its client why not."""
@@ -175,7 +175,7 @@ class LoadedPart:
         self._queued_bytes -= queued.size
         return queued
 
-    async def _work(self, worker: ResidentWorker) -> None:
+    async def _work(self, worker: ModelWorker) -> None:
         """A request stays in the queue until it is done."""
         node, work, _ = self._queue[0]
         match work:
@@ -195,7 +195,7 @@ class LoadedPart:
                 await worker.call(FreeCache(work.session))
         self._next()
 
-    async def _infer(self, worker: ResidentWorker) -> None:
+    async def _infer(self, worker: ModelWorker) -> None:
         began = real_now()
         frames = list[Infer]()
         for queued in self._queue:
@@ -223,7 +223,7 @@ class LoadedPart:
             cache.used_at = real_now()
         return cache
 
-    async def _step(self, worker: ResidentWorker, node: NodeId, step: Step) -> None:
+    async def _step(self, worker: ModelWorker, node: NodeId, step: Step) -> None:
         is_full = sum(cache.is_own for cache in self._caches.values()) >= ANSWERS_MAX
         cache = None if is_full and step.session not in self._caches else self._cache(step.session)
         if cache is None or len(step.route) != len(self._spec.parts):
@@ -235,7 +235,7 @@ class LoadedPart:
             )
         spare = step.route[step.stage][1]
         end = step.position + step.tokens
-        copied = min(cache.copied, step.position) if spare == cache.spare else 0
+        copied = min(cache.copied, step.position) if spare == cache.standby else 0
         is_due = spare is not None and (end % COPY_TOKENS == 0 or end - copied > COPY_TOKENS)
         run = RunStep(
             step.session,
@@ -250,7 +250,7 @@ class LoadedPart:
             return reject(self._messenger, node, step, reply.code, reply.message)
         cache.held = max(cache.held, end)
         cache.is_own = True
-        cache.spare = spare
+        cache.standby = spare
         cache.copied = copied + reply.row_count
         compute_ns = step.compute_ns + reply.compute_ns
         is_copied = step.is_copied and (spare is None or cache.copied == end)
@@ -259,7 +259,7 @@ class LoadedPart:
             onward = replace(step, stage=stage, data=reply.data, **done)
             self._messenger.send(step.route[stage][0], onward)
         elif reply.tokens:
-            drawn = Drawn(step.session, end, reply.tokens[0], compute_ns, is_copied)
+            drawn = SampledToken(step.session, end, reply.tokens[0], compute_ns, is_copied)
             self._messenger.send(step.client, drawn)
         if spare is not None and is_due:
             rows = CacheRows(step.model, step.session, step.stage, copied, reply.rows)
@@ -289,7 +289,7 @@ class ReplicaHost:
         part = self._parts.get((load.spec.id, load.stage))
         config = self._context.config
         if part is not None:
-            if part.keeper == keeper:
+            if part.controller == keeper:
                 part.lease.deadline = trio.current_time() + LEASE_S
                 part.report()
         elif keeper != self._context.me and not config.accepts_remote_jobs:
@@ -305,7 +305,7 @@ class ReplicaHost:
 
     def on_unload(self, keeper: NodeId, unload: Unload) -> None:
         part = self._parts.get((unload.model, unload.stage))
-        if part is not None and part.keeper == keeper:
+        if part is not None and part.controller == keeper:
             part.lease.cancel()
 
     def on_work(self, node: NodeId, work: Work) -> None:
@@ -326,7 +326,7 @@ class ReplicaHost:
             with part.lease:
                 await part.run()
         except MeshError as error:
-            self._fail(part.keeper, load, error)
+            self._fail(part.controller, load, error)
         del self._parts[load.spec.id, load.stage]
         part.abandon()
 

@@ -7,11 +7,11 @@ import shutil
 import trio
 
 from meshd.daemon.applications.chat import Chats
+from meshd.daemon.applications.controllers import ModelControllers
 from meshd.daemon.applications.gateway import Gateway
-from meshd.daemon.applications.keepers import Keepers
 from meshd.daemon.applications.messenger import ModelMessenger
+from meshd.daemon.applications.model_workers import FOLDER
 from meshd.daemon.applications.replicas import ReplicaHost
-from meshd.daemon.applications.residents import FOLDER
 from meshd.daemon.applications.streams import MeshStreams
 from meshd.daemon.context import DaemonContext
 from protocols import serve
@@ -25,7 +25,7 @@ class Serving:
         self._context = context
         self._nursery = nursery
         self.messenger = messenger = ModelMessenger(context, streams, nursery)
-        self.keepers = Keepers(context, messenger)
+        self.controllers = ModelControllers(context, messenger)
         self.host = ReplicaHost(context, messenger, nursery)
         self.gateway = Gateway(context, messenger, nursery)
         self.chats = Chats(self.gateway)
@@ -35,22 +35,22 @@ class Serving:
 
     def start(self) -> None:
         shutil.rmtree(self._context.home / FOLDER, ignore_errors=True)  # left by a crash
-        self.keepers.restore()
-        self._nursery.start_soon(self.keepers.run)
+        self.controllers.restore()
+        self._nursery.start_soon(self.controllers.run)
 
     def _on_message(self, node: NodeId, message: serve.ServeMessage) -> None:
         match message:
             case serve.Infer() | serve.Step() | serve.CacheRows() | serve.DropCache():
                 self.host.on_work(node, message)
-            case serve.Inferred() | serve.Drawn() | serve.CacheMiss() | serve.Rejected():
+            case serve.Inferred() | serve.SampledToken() | serve.CacheMiss() | serve.Rejected():
                 self.gateway.on_reply(node, message)
             case serve.Load():
                 self.host.on_load(node, message)
             case serve.Unload():
                 self.host.on_unload(node, message)
             case serve.ReplicaState():
-                self.keepers.on_state(node, message)
+                self.controllers.on_state(node, message)
             case serve.Locate():
-                self.keepers.on_locate(node, message)
+                self.controllers.on_locate(node, message)
             case serve.Directory():
                 self.gateway.on_directory(node, message)

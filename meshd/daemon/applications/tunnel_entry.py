@@ -24,7 +24,7 @@ from protocols.types import NodeId
 DOMAIN = ".mesh"
 """Behind the name of a node: its own machine."""
 
-GREETING_S = 30.0
+HANDSHAKE_S = 30.0
 """For a client of the proxy to say what it wants, and for the far end to reach that."""
 
 UDP_IDLE_S = 60.0
@@ -140,7 +140,7 @@ class TunnelEntry:
         node = None
         target = None
         try:
-            with trio.fail_after(GREETING_S):
+            with trio.fail_after(HANDSHAKE_S):
                 host, port = await _socks_request(local)
                 try:
                     node, target = self._destination(host, port, via)
@@ -154,7 +154,7 @@ class TunnelEntry:
         except MeshError as error:
             self._on_failed(address, node, target, error)
         except (trio.TooSlowError, trio.BrokenResourceError):
-            message = f"no connection was made: its client left, or {GREETING_S:g} s have passed"
+            message = f"no connection was made: its client left, or {HANDSHAKE_S:g} s have passed"
             self._on_failed(address, node, target, MeshError("time-out", message))
 
     def _destination(self, host: str, port: int, via: NodeId | None) -> tuple[NodeId, Target]:

@@ -19,7 +19,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import read_spec
 from meshd.daemon.handlers.jobs import find_job
 from meshd.jobs.gangs import gangs_of, grouped
-from meshd.jobs.verification import draw_copies
+from meshd.jobs.verification import sample_copies
 from meshd.placement.candidates import NEVER_NS, Candidate, CandidateTable, table_of
 from meshd.placement.constraints import PlacementConstraints
 from meshd.placement.earliest_finish import PlacementRound, from_beacons, place_pipelines
@@ -31,7 +31,7 @@ from protocols.errors import NotFound
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec, StageSpec
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, JobId, NodeId
 
-DOUBTED = "its neighbours doubt that it is alive"
+SUSPECTED = "its neighbours doubt that it is alive"
 LEFT = "it has left"
 
 
@@ -116,7 +116,7 @@ def standings(
     standing: dict[NodeId, Candidate | str] = {}
     for member in sorted(router.members, key=lambda member: (delays.get(member, NEVER_NS), member)):
         if member in router.suspects:
-            standing[member] = LEFT if node.membership.verdict(member) == "left" else DOUBTED
+            standing[member] = LEFT if node.membership.verdict(member) == "left" else SUSPECTED
         else:
             standing[member] = loads.assess(member, scheduler_delays, now)
     able = [each for each in standing.values() if isinstance(each, Candidate)]
@@ -152,7 +152,7 @@ class JobPlanner:
         self._drawn = spec.verify.startswith("spot")
         """Whether copies are drawn by chance once it is submitted."""
         count = len(spec.shards)
-        copies = () if self._drawn else draw_copies(spec.verify, count, Random(0))
+        copies = () if self._drawn else sample_copies(spec.verify, count, Random(0))
         self._shards: list[int] = [*range(count), *copies]
         """The shard that each row runs."""
         self._gangs = gangs_of(spec)

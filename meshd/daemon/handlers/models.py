@@ -35,13 +35,13 @@ class ModelsApi:
 
     def check_serving(self, request: ServeRequest) -> JsonObject:
         """Raises as `serve`, for all that needs no blob."""
-        self._applications.serving.keepers.check(request)
+        self._applications.serving.controllers.check(request)
         return {}
 
     async def serve(self, request: ServeRequest) -> ServedModel:
         """Raises InputError "bad-service", MeshError "service-exists" or "services-full"."""
         self._context.check_store()
-        self._applications.serving.keepers.start(request)
+        self._applications.serving.controllers.start(request)
         await self._context.driver.wait_until(lambda: self._is_published(request.name))
         return self.served_model(request.name)
 
@@ -50,7 +50,7 @@ class ModelsApi:
         last = self.served_model(model)
         if last.status == "elsewhere":
             raise MeshError("not-keeper", f"{last.name} is kept by {last.keeper}: stop it there")
-        self._applications.serving.keepers.stop(last.name)
+        self._applications.serving.controllers.stop(last.name)
         await self._context.driver.wait_until(lambda: not self._is_published(last.name), 1.0)
         return replace(last, status="stopped", replicas=[])
 
@@ -64,15 +64,15 @@ class ModelsApi:
 
     def _is_published(self, name: str) -> bool:
         me = self._context.me
-        return any((m.name, m.keeper) == (name, me) for m in published_models(self._context))
+        return any((m.name, m.controller) == (name, me) for m in published_models(self._context))
 
     def _describe(self, model: PublishedModel) -> ServedModel:
-        if model.keeper == self._context.me and self._applications.is_serving:
-            from meshd.daemon.applications.keepers import describe_keeper
+        if model.controller == self._context.me and self._applications.is_serving:
+            from meshd.daemon.applications.controllers import describe_controller
 
-            if (keeper := self._applications.serving.keepers.kept.get(model.name)) is not None:
-                return describe_keeper(self._context, keeper)
-        keeper_name = self._context.names.name_of(model.keeper)
+            if (keeper := self._applications.serving.controllers.kept.get(model.name)) is not None:
+                return describe_controller(self._context, keeper)
+        keeper_name = self._context.names.name_of(model.controller)
         return ServedModel(model.name, model.kind, keeper_name, "elsewhere")
 
     # --- OpenAI's protocol ------------------------------------------------------------------------
@@ -92,6 +92,6 @@ class ModelsApi:
         return ChatResponse(self._applications.serving.chats, body, created_s)
 
     def _model_object(self, model: PublishedModel) -> JsonObject:
-        keeper = self._context.node.router.members[model.keeper]
+        keeper = self._context.node.router.members[model.controller]
         since = {"created": keeper.issued_at // SECOND, "owned_by": keeper.presence.name}
         return {"id": model.name, "object": "model", **since}

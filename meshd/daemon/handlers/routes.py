@@ -27,13 +27,7 @@ from meshd.contacts.explain import LinkGeometry
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import WINDOW_SMALL_NS, PlanSource
 from meshd.intake.places import name_of_place
-from meshd.routing.answer import (
-    ROUTE_WINDOW_NS,
-    link_json,
-    links_span,
-    predict_links,
-    route_answer,
-)
+from meshd.routing.answer import ROUTE_WINDOW_NS, link_json, links_span, predict_links, route_answer
 from meshd.routing.explain import why_no_route
 from meshd.routing.overlay import EMPTY, without_failures
 from meshd.routing.own_rule import rule_of

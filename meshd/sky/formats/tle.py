@@ -56,7 +56,7 @@ def parse_tle(text: str) -> Catalog:
         doubt = (
             f"only the first set has a name, {first.name!r}: if that is a title, put # before it"
         )
-        return replace(catalog, doubts=(doubt,))
+        return replace(catalog, cautions=(doubt,))
     return catalog
 
 

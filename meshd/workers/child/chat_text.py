@@ -9,7 +9,7 @@ from typing import NoReturn
 import msgspec
 
 from meshd.distribution import missing_models_extra
-from meshd.workers.resident_calls import Reply, Vocabulary
+from meshd.workers.model_calls import Reply, Vocabulary
 from protocols.errors import MALFORMED, MeshError
 
 try:

@@ -14,7 +14,7 @@ import numpy as np
 from meshd.workers.child.arrays import Array
 from meshd.workers.child.onnx import REFUSALS
 from meshd.workers.child.onnx_runtime import onnxruntime
-from meshd.workers.resident_calls import Reply, RunStep, WriteRows
+from meshd.workers.model_calls import Reply, RunStep, WriteRows
 from protocols.errors import MeshError
 from protocols.serve import Sampling
 
@@ -50,7 +50,7 @@ class DecoderStage:
         if self._output != "logits":
             data = output.tobytes()
         elif step.sampling is not None:
-            tokens = (draw(output.reshape(-1), step.sampling, end),)
+            tokens = (sample_token(output.reshape(-1), step.sampling, end),)
         compute_ns = time.perf_counter_ns() - began
         rows = b""
         count = 0
@@ -105,7 +105,7 @@ class DecoderStage:
         return output
 
 
-def draw(logits: Array, sampling: Sampling, position: int) -> int:
+def sample_token(logits: Array, sampling: Sampling, position: int) -> int:
     """The token at a position: the same however often, and wherever, it is drawn."""
     scores = np.nan_to_num(logits.astype(np.float64), nan=-1e30, posinf=1e30, neginf=-1e30)
     for token, bias in sampling.biases:

@@ -10,7 +10,7 @@ import numpy as np
 from meshd.workers.child.arrays import Array
 from meshd.workers.child.onnx import run_session, select_inputs
 from meshd.workers.child.tensors import pack_tensors, unpack_tensors
-from meshd.workers.resident_calls import Reply
+from meshd.workers.model_calls import Reply
 from protocols.errors import MeshError
 
 TRIAL_FRAMES = 4

@@ -20,7 +20,7 @@ from sim.experiment import DriverName, open_scenario, prepare, run_experiment
 from sim.outcomes.metrics import evaluate_expectations
 from sim.outcomes.outcome import LATENESS_COUNTER, JobEvent, JobOutcome, Outcome, Sample
 from sim.outcomes.parity import compare_outcomes
-from sim.outcomes.result import lateness_doubt, summarize_run
+from sim.outcomes.result import lateness_warning, summarize_run
 from sim.report.driver_report import write_driver_report
 from sim.report.job_plots import ShardSpan, spans_of
 from sim.report.map_data import MapData, map_data_of
@@ -376,7 +376,9 @@ def test_what_a_late_computer_did_not_do_is_not_said_of_the_mesh(run: FinishedRu
         result = summarize_run(
             scenario, msgspec.structs.replace(run.outcome, counters=counters), 1.0
         )
-        assert ("2.5 s late" in lateness_doubt(result)) == bool(lateness_doubt(result)) == doubted
+        assert (
+            ("2.5 s late" in lateness_warning(result)) == bool(lateness_warning(result)) == doubted
+        )
 
 
 def test_software_is_allowed_for_in_real_time_alone(run: FinishedRun) -> None:

@@ -17,20 +17,20 @@ from meshd.placement.constraints import PlacementConstraints, missing_features
 from meshd.placement.node_loads import LoadTable
 from meshd.placement.request import PlacementRequest
 from meshd.routing.router import Router
-from protocols.features import BUNDLES
-from protocols.receipt import BUNDLE_SHARDS_MAX
+from protocols.features import SHARD_BATCHES
+from protocols.receipt import BATCH_SHARDS_MAX
 from protocols.types import MILLISECOND, Instant, NodeId
 
-BUNDLE_NS = 50 * MILLISECOND
+BATCH_NS = 50 * MILLISECOND
 """The work of a bundle for each slot, and the longest that a result waits for the others."""
 
-BUNDLED_FROM = 65
+BATCHED_SHARDS_MIN = 65
 """Shards of a job: fewer are placed by one auction."""
 
-_FEATURES = frozenset([BUNDLES])
+_FEATURES = frozenset([SHARD_BATCHES])
 
 
-def takes_bundles(router: Router, node: NodeId) -> bool:
+def accepts_batches(router: Router, node: NodeId) -> bool:
     return not missing_features(router, node, _FEATURES)
 
 
@@ -38,11 +38,11 @@ def is_tiny(job: ActiveJob) -> bool:
     """Whether its shards are many, independent, and short by what they took."""
     spec = job.row.spec
     is_plain = not (job.staged or spec.stages or job.row.copies or spec.placement.spread)
-    return is_plain and len(job.shards) >= BUNDLED_FROM and 0 < job.run_ns <= BUNDLE_NS
+    return is_plain and len(job.shards) >= BATCHED_SHARDS_MIN and 0 < job.run_ns <= BATCH_NS
 
 
 @dataclass(frozen=True, slots=True)
-class Bundler:
+class ShardBatcher:
     """Chooses nodes and the shards of their bundles; the caller offers each before the next."""
 
     router: Router
@@ -53,33 +53,33 @@ class Bundler:
         self, job: ActiveJob, node: NodeId, now: Instant
     ) -> Iterator[tuple[NodeId, list[int]]]:
         """A node has reported a result."""
-        is_low = job.unfinished[node] <= job.bundle_sizes.get(node, BUNDLE_SHARDS_MAX)
+        is_low = job.unfinished[node] <= job.batch_sizes.get(node, BATCH_SHARDS_MAX)
         if is_low and job.waiting:
             candidate = self.loads.candidate(node, job.row.spec.kind, job.sink, now)
-            yield from self._bundles(job, [candidate] if candidate else [], now)
+            yield from self._batches(job, [candidate] if candidate else [], now)
 
     def recruit(self, job: ActiveJob, now: Instant) -> Iterator[tuple[NodeId, list[int]]]:
         """Idle nodes that have had none, and can answer before the others have done it all."""
-        left_ns = len(job.waiting) * job.run_ns // max(1, len(job.bundle_sizes))
+        left_ns = len(job.waiting) * job.run_ns // max(1, len(job.batch_sizes))
         idle = [
             each
             for each in self.loads.candidates(job.row.spec.kind, job.sink, now)
-            if each.node not in job.bundle_sizes and not job.unfinished[each.node]
+            if each.node not in job.batch_sizes and not job.unfinished[each.node]
             if not each.wait_ns and 3 * each.to_ns + each.back_ns < left_ns
         ]
-        return self._bundles(job, idle[: len(job.bundle_sizes)], now)
+        return self._batches(job, idle[: len(job.batch_sizes)], now)
 
-    def _bundles(
+    def _batches(
         self, job: ActiveJob, candidates: list[Candidate], now: Instant
     ) -> Iterator[tuple[NodeId, list[int]]]:
         spec = job.row.spec
         request = PlacementRequest(job.name, spec, spec, (0,), job.sink)
         refused = self.constraints.reasons(request, candidates, now)
         for each in (each for each in candidates if each.node not in refused):
-            size = job.bundle_sizes[each.node] = self._size(job, each)
+            size = job.batch_sizes[each.node] = self._size(job, each)
             room = min(
                 2 * size - job.unfinished[each.node],
-                size if takes_bundles(self.router, each.node) else 1,
+                size if accepts_batches(self.router, each.node) else 1,
             )
             free = (
                 number
@@ -90,6 +90,6 @@ class Bundler:
 
     def _size(self, job: ActiveJob, candidate: Candidate) -> int:
         """It lasts until the next one can be there; smaller towards the end of the job."""
-        lasts_ns = candidate.slots * (BUNDLE_NS + 2 * candidate.to_ns)
-        share = len(job.waiting) // (1 + len(job.bundle_sizes))
-        return max(1, min(lasts_ns // job.run_ns, max(share, 4), BUNDLE_SHARDS_MAX))
+        lasts_ns = candidate.slots * (BATCH_NS + 2 * candidate.to_ns)
+        share = len(job.waiting) // (1 + len(job.batch_sizes))
+        return max(1, min(lasts_ns // job.run_ns, max(share, 4), BATCH_SHARDS_MAX))

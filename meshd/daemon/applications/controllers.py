@@ -13,12 +13,12 @@ from meshd.adapters.atomic_file import write_atomically
 from meshd.api.serving_schema import ClientRow, HandOverRow, ReplicaRow, ServedModel, ServeRequest
 from meshd.core import BlobWanted, ModelsChanged, Note
 from meshd.daemon.applications.messenger import ModelMessenger
-from meshd.daemon.applications.residents import PATIENCE_NS, release_blobs
+from meshd.daemon.applications.model_workers import PATIENCE_NS, release_blobs
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.model_names import MODELS_FILE, published_models
 from meshd.routing.region import RADIUS_KM, RegionQuery
-from meshd.serving.keeper import Deployment, Keeper, Outgoing
-from meshd.serving.outlook import Observer, Place
+from meshd.serving.controller import Deployment, ModelController, Outgoing
+from meshd.serving.coverage import CoverageReader, Place
 from meshd.sky.places import place_in
 from meshd.sky.timescale import format_time
 from protocols import cid as cids
@@ -32,11 +32,11 @@ TICK_S = 0.2
 _NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,63}", re.ASCII)
 
 
-class Keepers:
-    """Carries a `Keeper` for each."""
+class ModelControllers:
+    """Carries a `ModelController` for each."""
 
     def __init__(self, context: DaemonContext, messenger: ModelMessenger) -> None:
-        self.kept: dict[str, Keeper] = {}
+        self.kept: dict[str, ModelController] = {}
         self._context = context
         self._messenger = messenger
         self._path = context.home / MODELS_FILE
@@ -67,7 +67,7 @@ class Keepers:
             with trio.move_on_after(TICK_S if self.kept else float("inf")):
                 await self._news.wait()
 
-    def start(self, request: ServeRequest) -> Keeper:
+    def start(self, request: ServeRequest) -> ModelController:
         """Raises InputError "bad-service", MeshError "service-exists" or "services-full"."""
         self.check(request)
         spec = self._spec(request)
@@ -88,7 +88,7 @@ class Keepers:
         if not _NAME.fullmatch(name):
             message = f"{name!r} is no name (1 to 64 letters, digits, . _ -); choose one: --name"
             raise InputError("bad-service", message)
-        others = {each.name.lower(): each.keeper for each in published_models(context)}
+        others = {each.name.lower(): each.controller for each in published_models(context)}
         others |= {known.lower(): context.me for known in self.kept}
         if (keeper := others.get(name.lower())) is not None:
             where = "" if keeper == context.me else f" at {context.names.name_of(keeper)}"
@@ -128,11 +128,13 @@ class Keepers:
         for node, message in outgoing:
             self._messenger.send(node, message)
 
-    def _keep(self, deployment: Deployment) -> Keeper:
+    def _keep(self, deployment: Deployment) -> ModelController:
         context = self._context
         source = self._context.plan_source
-        observer = Observer(context.me, context.node.router, source.policy if source else None)
-        keeper = Keeper(context.me, deployment, observer, context.node.router.pace)
+        observer = CoverageReader(
+            context.me, context.node.router, source.policy if source else None
+        )
+        keeper = ModelController(context.me, deployment, observer, context.node.router.pace)
         self.kept[deployment.spec.name] = keeper
         for cid in _blobs_of(deployment.spec):
             context.driver.post(BlobWanted(cid, context.me, PATIENCE_NS))
@@ -187,7 +189,7 @@ def _blobs_of(spec: ModelSpec) -> list[Cid]:
     return [cid for cid in named if cid is not None]
 
 
-def describe_keeper(context: DaemonContext, keeper: Keeper) -> ServedModel:
+def describe_controller(context: DaemonContext, keeper: ModelController) -> ServedModel:
     deployment = keeper.deployment
     name_of = context.names.name_of
     failure = None if keeper.failure is None else keeper.failure[1]
@@ -197,7 +199,7 @@ def describe_keeper(context: DaemonContext, keeper: Keeper) -> ServedModel:
             node_name=name_of(node),
             answers=client.usage.answers,
             served_by=client.usage.node and name_of(client.usage.node),
-            hand_overs=client.usage.hand_overs,
+            hand_overs=client.usage.handovers,
             gap_ms_max=client.usage.gap_ns / MILLISECOND,
         )
         for node, client in keeper.clients.items()
@@ -206,7 +208,7 @@ def describe_keeper(context: DaemonContext, keeper: Keeper) -> ServedModel:
         HandOverRow(
             format_time(at), name_of(NodeId(place)), stage, a and name_of(a), name_of(b), why
         )
-        for at, place, stage, a, b, why in keeper.hand_overs
+        for at, place, stage, a, b, why in keeper.handovers
     ]
     return ServedModel(
         name=deployment.spec.name,
@@ -220,16 +222,16 @@ def describe_keeper(context: DaemonContext, keeper: Keeper) -> ServedModel:
         message=keeper.diagnosis() or (failure.message if failure else ""),
         replicas=_replica_rows(context, keeper),
         clients=clients,
-        hand_over_count=keeper.hand_over_count,
+        hand_over_count=keeper.handover_count,
         hand_overs=changes,
     )
 
 
-def _replica_rows(context: DaemonContext, keeper: Keeper) -> list[ReplicaRow]:
+def _replica_rows(context: DaemonContext, keeper: ModelController) -> list[ReplicaRow]:
     name_of = context.names.name_of
     rows = []
-    holders = {(seat.holder, seat.stage): seat for seat in keeper.seats}
-    successors = {(seat.successor, seat.stage): seat for seat in keeper.seats}
+    holders = {(seat.holder, seat.stage): seat for seat in keeper.assignments}
+    successors = {(seat.successor, seat.stage): seat for seat in keeper.assignments}
     for key, replica in keeper.replicas.items():
         seat = holders.get(key) or successors.get(key)
         switch_at = None if seat is None or key in holders else seat.switch_at

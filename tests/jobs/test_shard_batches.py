@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from meshd.jobs.states import JobStatus
-from protocols.receipt import BUNDLE_SHARDS_MAX
+from protocols.receipt import BATCH_SHARDS_MAX
 from sim.drivers import discrete_event
 from sim.experiment import ScenarioRunner
 from sim.scenario.actions import Kill, Submit
@@ -50,6 +50,6 @@ def test_a_bundle_that_is_half_done_gives_each_shard_one_result(victim: str, at:
         assert [row.output for row in view.rows] == [row.output for row in results.values()]
         assert len({row.receipt.signature for row in view.rows}) < SHARDS / 4
         again = sum(row.epoch > 1 for row in view.rows)
-        assert 0 < again <= (2 * BUNDLE_SHARDS_MAX if victim == "b" else SHARDS - 1)
+        assert 0 < again <= (2 * BATCH_SHARDS_MAX if victim == "b" else SHARDS - 1)
 
     discrete_event.run_mesh(scenario, topology, 1, body)

@@ -35,7 +35,7 @@ class Place(msgspec.Struct, frozen=True):
 
 
 @dataclass(frozen=True, slots=True)
-class Outlook:
+class PlaceCoverage:
     """Nodes that could serve a place."""
 
     delays: Mapping[NodeId, Duration]
@@ -59,7 +59,7 @@ class Outlook:
         return next((node for node in self.delays if node not in taken), None)
 
 
-class Observer:
+class CoverageReader:
     """Reads outlooks from a router, between its events."""
 
     def __init__(self, me: NodeId, router: Router, policy: LinkPolicy | None) -> None:
@@ -67,23 +67,23 @@ class Observer:
         self._router = router
         self._policy = policy
 
-    def outlook(self, place: Place, barred: Container[NodeId], now: Instant) -> Outlook:
+    def coverage(self, place: Place, barred: Container[NodeId], now: Instant) -> PlaceCoverage:
         """Under a sky, satellites alone serve, unless there is none that could."""
         router = self._router
         at_sites = ((router.node_at(site), spans) for site, spans in self._passes(place).items())
         passes = {node: spans for node, spans in at_sites if node and self._is_able(node, barred)}
-        centre = place.node or longest_stay(Outlook({}, passes).stays(now)) or self._me
+        centre = place.node or longest_stay(PlaceCoverage({}, passes).stays(now)) or self._me
         delays = router.peek_delays_from(centre, now)
         able = (node for node in delays.nearest() if self._is_able(node, barred))
         near = list(islice(able, NEAREST_MAX))
         near = [node for node in near if satellite_site(router, node) is not None] or near
         nodes = [node for node in (*near, *passes) if node in delays]
         passes = {node: spans for node, spans in passes.items() if node in delays}
-        return Outlook({node: delays[node] for node in nodes}, passes)
+        return PlaceCoverage({node: delays[node] for node in nodes}, passes)
 
-    def among(self, nodes: Sequence[NodeId], barred: Container[NodeId]) -> Outlook:
+    def among(self, nodes: Sequence[NodeId], barred: Container[NodeId]) -> PlaceCoverage:
         """These nodes in their order, wherever they are."""
-        return Outlook({node: 0 for node in nodes if self._is_able(node, barred)}, {})
+        return PlaceCoverage({node: 0 for node in nodes if self._is_able(node, barred)}, {})
 
     def _is_able(self, node: NodeId, barred: Container[NodeId]) -> bool:
         member = self._router.members.get(node)

@@ -15,21 +15,21 @@ from pathlib import Path
 import msgspec
 import trio
 
+from meshd.workers.model_calls import CALL_BYTES_MAX, Call, Reply
 from meshd.workers.process import worker_environment
-from meshd.workers.resident_calls import CALL_BYTES_MAX, Call, Reply
 from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MeshError
 
 CALL_S = 300.0
 """A worker that takes longer for one call is ended."""
 
-_COMMAND = (sys.executable, "-P", "-m", "meshd.workers.child.resident_main")
+_COMMAND = (sys.executable, "-P", "-m", "meshd.workers.child.model_main")
 _BUFFER_BYTES = 1 << 20
 
 _replies = msgspec.msgpack.Decoder(Reply)
 
 
-class ResidentWorker:
+class ModelWorker:
     """Takes one call at a time."""
 
     def __init__(self, channel: trio.socket.SocketType, folder: Path) -> None:
@@ -79,7 +79,7 @@ class ResidentWorker:
 
 
 @asynccontextmanager
-async def open_resident(parent: Path, files: Mapping[str, Path]) -> AsyncIterator[ResidentWorker]:
+async def open_model_worker(parent: Path, files: Mapping[str, Path]) -> AsyncIterator[ModelWorker]:
     """A worker in a new folder with these files alone, since a model can read what is beside it.
 
     Raises MeshError "crashed".
@@ -101,7 +101,7 @@ async def open_resident(parent: Path, files: Mapping[str, Path]) -> AsyncIterato
         except OSError as error:
             raise MeshError("crashed", f"cannot start a worker: {error.strerror}") from None
         with trio.socket.from_stdlib_socket(ours) as channel:
-            yield ResidentWorker(channel, folder)
+            yield ModelWorker(channel, folder)
     finally:
         for opened in filter(None, (ours, theirs)):
             opened.close()

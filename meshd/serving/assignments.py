@@ -12,8 +12,8 @@ from typing import Literal, NamedTuple, TypeAlias
 from msgspec.structs import replace
 
 from meshd.placement.succession import AHEAD_NS, longest_stay
-from meshd.serving.outlook import Outlook
-from protocols.serve import Seat
+from meshd.serving.coverage import PlaceCoverage
+from protocols.serve import ReplicaAssignment
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId
 
 LOADING_NS = 15 * SECOND
@@ -31,7 +31,7 @@ Reason: TypeAlias = Literal["begun", "left", "lost"]
 IsReady: TypeAlias = Callable[[NodeId, int], bool]
 
 
-class HandOver(NamedTuple):
+class Handover(NamedTuple):
     at: Instant
     place: str
     stage: int
@@ -40,33 +40,33 @@ class HandOver(NamedTuple):
     why: Reason
 
 
-class Seating:
+class ReplicaAssigner:
     """With `spares` each seat always has a successor, else only before its holder leaves."""
 
     def __init__(self, place: str, stages: list[int], *, spares: bool, pace: int = 1) -> None:
-        self.seats = [Seat(place, stage) for stage in stages]
-        self._spares = spares
+        self.assignments = [ReplicaAssignment(place, stage) for stage in stages]
+        self._keeps_standbys = spares
         self._ahead_ns = max(AHEAD_NS, LOADING_NS * pace)
         self._margin_ns = MARGIN_NS * pace
 
-    def advance(self, outlook: Outlook, is_ready: IsReady, now: Instant) -> list[HandOver]:
+    def advance(self, outlook: PlaceCoverage, is_ready: IsReady, now: Instant) -> list[Handover]:
         changes = []
-        for index, seat in enumerate(self.seats):
+        for index, seat in enumerate(self.assignments):
             if seat.successor not in outlook.delays:
                 seat = replace(seat, successor=None, switch_at=None)
-            heir, why = self._heir(seat, outlook, is_ready, now)
+            heir, why = self._next_holder(seat, outlook, is_ready, now)
             if heir is not None:
                 at = seat.switch_at if why == "left" and seat.switch_at is not None else now
-                changes.append(HandOver(at, seat.place, seat.stage, seat.holder, heir, why))
-                seat = Seat(seat.place, seat.stage, heir)
-            self.seats[index] = seat
-        for index, seat in enumerate(self.seats):
+                changes.append(Handover(at, seat.place, seat.stage, seat.holder, heir, why))
+                seat = ReplicaAssignment(seat.place, seat.stage, heir)
+            self.assignments[index] = seat
+        for index, seat in enumerate(self.assignments):
             if seat.holder is not None:
-                self.seats[index] = self._with_successor(seat, outlook, now)
+                self.assignments[index] = self._with_successor(seat, outlook, now)
         return changes
 
-    def _heir(
-        self, seat: Seat, outlook: Outlook, is_ready: IsReady, now: Instant
+    def _next_holder(
+        self, seat: ReplicaAssignment, outlook: PlaceCoverage, is_ready: IsReady, now: Instant
     ) -> tuple[NodeId | None, Reason]:
         """The node that takes the seat now. A lost holder keeps it while no other node could."""
         successor = seat.successor
@@ -74,18 +74,22 @@ class Seating:
         if seat.holder in outlook.delays:
             is_due = seat.switch_at is not None and seat.switch_at <= now
             return warm if is_due else None, "left"
-        holders = {each.holder for each in self.seats if each.holder is not None}
-        rivals = {each.holder for each in self.seats if each.holder and each.stage == seat.stage}
+        holders = {each.holder for each in self.assignments if each.holder is not None}
+        rivals = {
+            each.holder for each in self.assignments if each.holder and each.stage == seat.stage
+        }
         heir = warm or longest_stay(outlook.stays(now), holders) or outlook.nearest(holders)
         heir = heir or self._least_used(outlook, rivals)
         return heir, "begun" if seat.holder is None else "lost"
 
-    def _with_successor(self, seat: Seat, outlook: Outlook, now: Instant) -> Seat:
+    def _with_successor(
+        self, seat: ReplicaAssignment, outlook: PlaceCoverage, now: Instant
+    ) -> ReplicaAssignment:
         stay = outlook.pass_at(seat.holder, now)
         if seat.switch_at is not None and self._is_still_planned(seat, outlook, now):
             return seat
-        others = [each for each in self.seats if each is not seat]
-        taken = {each.holder for each in self.seats if each.holder is not None}
+        others = [each for each in self.assignments if each is not seat]
+        taken = {each.holder for each in self.assignments if each.holder is not None}
         taken |= {each.successor for each in others if each.successor and each.switch_at}
         leaves_at = now if stay is None else stay[1]
         planned = self._next_overhead(outlook, leaves_at, taken, now)
@@ -93,13 +97,15 @@ class Seating:
             planned = _much_nearer(seat, outlook, taken, now)
         if planned is not None:
             return replace(seat, successor=planned[1], switch_at=planned[0])
-        spare = seat.successor if self._spares else None
-        if self._spares and spare is None:
+        spare = seat.successor if self._keeps_standbys else None
+        if self._keeps_standbys and spare is None:
             taken |= {each.successor for each in others if each.successor is not None}
             spare = outlook.nearest(taken) or self._least_used(outlook, [seat.holder])
         return replace(seat, successor=spare, switch_at=None)
 
-    def _is_still_planned(self, seat: Seat, outlook: Outlook, now: Instant) -> bool:
+    def _is_still_planned(
+        self, seat: ReplicaAssignment, outlook: PlaceCoverage, now: Instant
+    ) -> bool:
         """Not if the holder has risen meanwhile, or the successor has set before it was ready."""
         assert seat.switch_at is not None
         stay = outlook.pass_at(seat.holder, now)
@@ -111,7 +117,7 @@ class Seating:
         )
 
     def _next_overhead(
-        self, outlook: Outlook, leaves_at: Instant, taken: set[NodeId], now: Instant
+        self, outlook: PlaceCoverage, leaves_at: Instant, taken: set[NodeId], now: Instant
     ) -> tuple[Instant, NodeId] | None:
         if leaves_at - now > self._ahead_ns:
             return None
@@ -124,14 +130,14 @@ class Seating:
         rise = outlook.next_to_rise(leaves_at, taken)
         return rise if rise is not None and rise[0] - now <= self._ahead_ns else None
 
-    def _least_used(self, outlook: Outlook, barred: Container[object]) -> NodeId | None:
+    def _least_used(self, outlook: PlaceCoverage, barred: Container[object]) -> NodeId | None:
         """Where nodes are fewer than seats, they share."""
-        used = [node for seat in self.seats for node in (seat.holder, seat.successor)]
+        used = [node for seat in self.assignments for node in (seat.holder, seat.successor)]
         return min((n for n in outlook.delays if n not in barred), key=used.count, default=None)
 
 
 def _much_nearer(
-    seat: Seat, outlook: Outlook, taken: set[NodeId], now: Instant
+    seat: ReplicaAssignment, outlook: PlaceCoverage, taken: set[NodeId], now: Instant
 ) -> tuple[Instant, NodeId] | None:
     node = outlook.nearest(taken)
     if node is None or seat.holder is None or seat.holder not in outlook.delays:

@@ -14,16 +14,16 @@ from typing import TypeAlias
 import msgspec
 from msgspec.structs import replace
 
-from meshd.serving.outlook import Observer, Place
-from meshd.serving.seats import HandOver, Seating
+from meshd.serving.assignments import Handover, ReplicaAssigner
+from meshd.serving.coverage import CoverageReader, Place
 from protocols.bounds import TEXT_MAX
 from protocols.serve import (
-    SEATS_MAX,
+    ASSIGNMENTS_MAX,
     Directory,
     Load,
     ModelSpec,
+    ReplicaAssignment,
     ReplicaState,
-    Seat,
     ServeMessage,
     Unload,
     Usage,
@@ -37,15 +37,15 @@ MISSED_MAX = 4
 LINGER_NS = 2 * SECOND
 """A replica stays loaded after it has given up its seat, for requests on their way."""
 
-BARRED_NS = 30 * SECOND
-RETRY_NS = 5 * SECOND
+EXCLUSION_NS = 30 * SECOND
+LOAD_RETRY_NS = 5 * SECOND
 """A node that has failed gets no seat for so long; where it is the only one, it tries again."""
 
 CLIENT_NS = 10 * SECOND
 """A client that has not asked for so long has gone."""
 
 CLIENTS_MAX = 1_024
-HAND_OVERS_MAX = 256
+HANDOVERS_MAX = 256
 """Remembered."""
 
 BUSY_HIGH = 0.7
@@ -84,31 +84,33 @@ class Replica:
 class Subscriber:
     usage: Usage
     heard_at: Instant
-    told: Directory | None = None
+    last_directory: Directory | None = None
 
 
-class Keeper:
+class ModelController:
     """Keeps one model. Call `advance` several times a second, and after each message."""
 
-    def __init__(self, me: NodeId, deployment: Deployment, observer: Observer, pace: int) -> None:
+    def __init__(
+        self, me: NodeId, deployment: Deployment, observer: CoverageReader, pace: int
+    ) -> None:
         self.deployment = deployment
         self.replicas: dict[tuple[NodeId, int], Replica] = {}
         self.clients: dict[NodeId, Subscriber] = {}
-        self.hand_overs: deque[HandOver] = deque(maxlen=HAND_OVERS_MAX)
-        self.hand_over_count = 0
+        self.handovers: deque[Handover] = deque(maxlen=HANDOVERS_MAX)
+        self.handover_count = 0
         self.failure: tuple[NodeId, ReplicaState] | None = None
         """The last, until a replica of that stage becomes ready."""
         self._me = me
-        self._observer = observer
+        self._coverage_reader = observer
         self._pace = pace
         self._spec = deployment.spec
-        self._seatings: dict[Place, Seating] = {}
+        self._assigners: dict[Place, ReplicaAssigner] = {}
         self._resized_at: dict[Place, Instant] = {}
-        self._barred: dict[NodeId, Instant] = {}
+        self._excluded: dict[NodeId, Instant] = {}
 
     @property
-    def seats(self) -> list[Seat]:
-        return [seat for seating in self._seatings.values() for seat in seating.seats]
+    def assignments(self) -> list[ReplicaAssignment]:
+        return [seat for seating in self._assigners.values() for seat in seating.assignments]
 
     @property
     def is_ready(self) -> bool:
@@ -139,13 +141,13 @@ class Keeper:
         replica.last = state
         replica.missed = 0
         if state.state == "failed":
-            self.failure, self._barred[node] = (node, state), now + BARRED_NS * self._pace
-            replica.renew_at = now + RETRY_NS * self._pace
+            self.failure, self._excluded[node] = (node, state), now + EXCLUSION_NS * self._pace
+            replica.renew_at = now + LOAD_RETRY_NS * self._pace
         elif state.state == "ready":
             if self.failure is not None and self.failure[1].stage == state.stage:
                 self.failure = None
             if not any(n == node and r.last.code for (n, _), r in self.replicas.items()):
-                self._barred.pop(node, None)
+                self._excluded.pop(node, None)
 
     def on_locate(self, node: NodeId, usage: Usage, now: Instant) -> Outgoing:
         if node not in self.clients and len(self.clients) >= CLIENTS_MAX:
@@ -161,21 +163,21 @@ class Keeper:
 
     # --- time -------------------------------------------------------------------------------------
 
-    def advance(self, now: Instant) -> tuple[Outgoing, list[HandOver]]:
-        self._barred = {node: end for node, end in self._barred.items() if end > now}
+    def advance(self, now: Instant) -> tuple[Outgoing, list[Handover]]:
+        self._excluded = {node: end for node, end in self._excluded.items() if end > now}
         oldest = now - CLIENT_NS * self._pace
         self.clients = {n: each for n, each in self.clients.items() if each.heard_at > oldest}
-        self._seatings = {p: self._seatings.get(p) or self._seating(p) for p in self._places()}
-        changes: list[HandOver] = []
-        for place, seating in self._seatings.items():
+        self._assigners = {p: self._assigners.get(p) or self._assigner(p) for p in self._places()}
+        changes: list[Handover] = []
+        for place, seating in self._assigners.items():
             if self.deployment.nodes:
-                outlook = self._observer.among(self.deployment.nodes, self._barred)
+                outlook = self._coverage_reader.among(self.deployment.nodes, self._excluded)
             else:
-                outlook = self._observer.outlook(place, self._barred, now)
+                outlook = self._coverage_reader.coverage(place, self._excluded, now)
             self._follow_load(place, seating, now)
             changes += seating.advance(outlook, self.is_loaded, now)
-        self.hand_overs += changes
-        self.hand_over_count += sum(change.why != "begun" for change in changes)
+        self.handovers += changes
+        self.handover_count += sum(change.why != "begun" for change in changes)
         return self._renew(now) + self._tell_clients(), changes
 
     def _places(self) -> list[Place]:
@@ -183,20 +185,20 @@ class Keeper:
             return list(self.deployment.places or [Place("")])
         return [Place(node, node=node) for node in sorted(self.clients) or [self._me]]
 
-    def _seating(self, place: Place) -> Seating:
+    def _assigner(self, place: Place) -> ReplicaAssigner:
         is_chat = self._spec.kind == "chat"
         stages = list(range(len(self._spec.parts))) if is_chat else [0] * self.deployment.replicas
-        return Seating(place.name, stages, spares=is_chat, pace=self._pace)
+        return ReplicaAssigner(place.name, stages, spares=is_chat, pace=self._pace)
 
-    def _follow_load(self, place: Place, seating: Seating, now: Instant) -> None:
-        seats = seating.seats
+    def _follow_load(self, place: Place, seating: ReplicaAssigner, now: Instant) -> None:
+        seats = seating.assignments
         deployment = self.deployment
         if self._spec.kind == "chat" or now < self._resized_at.get(place, 0):
             return
         held = [seat.holder for seat in seats if seat.holder and self.is_loaded(seat.holder, 0)]
         busy = sum(self.replicas[node, 0].last.busy for node in held)
         if len(held) == len(seats) < deployment.replicas_max and busy > BUSY_HIGH * len(seats):
-            seats.append(Seat(place.name, 0))
+            seats.append(ReplicaAssignment(place.name, 0))
         elif len(seats) > deployment.replicas and busy < BUSY_LOW * (len(seats) - 1):
             seats.pop()
         else:
@@ -207,7 +209,7 @@ class Keeper:
     def _renew(self, now: Instant) -> Outgoing:
         """A replica without a seat stays until all of its stage that have one are loaded."""
         seated = [
-            (n, seat.stage) for seat in self.seats for n in (seat.holder, seat.successor) if n
+            (n, seat.stage) for seat in self.assignments for n in (seat.holder, seat.successor) if n
         ]
         for node, stage in seated:
             loading = Replica(ReplicaState(self._spec.id, stage, "loading"), now)
@@ -216,7 +218,7 @@ class Keeper:
         outgoing: Outgoing = []
         for (node, stage), replica in list(self.replicas.items()):
             is_needed = (
-                replica.last.state == "ready" and stage in wanted and node not in self._barred
+                replica.last.state == "ready" and stage in wanted and node not in self._excluded
             )
             if now > replica.wanted_at + LINGER_NS * self._pace and not is_needed:
                 del self.replicas[node, stage]
@@ -224,7 +226,7 @@ class Keeper:
             elif now >= replica.renew_at:
                 replica.renew_at, replica.missed = now + RENEW_NS * self._pace, replica.missed + 1
                 if replica.missed > MISSED_MAX:
-                    self._barred[node] = now + BARRED_NS * self._pace
+                    self._excluded[node] = now + EXCLUSION_NS * self._pace
                 outgoing.append((node, Load(self._spec, stage)))
         return outgoing
 
@@ -232,27 +234,32 @@ class Keeper:
         """Stages whose old replicas are still of use."""
         if self._spec.kind == "chat":
             return {stage for node, stage in seated if not self.is_loaded(node, stage)}
-        return {seat.stage for seat in self.seats if not self.is_loaded(seat.holder, seat.stage)}
+        return {
+            seat.stage for seat in self.assignments if not self.is_loaded(seat.holder, seat.stage)
+        }
 
     def _tell_clients(self) -> Outgoing:
         outgoing: Outgoing = []
         for node, client in self.clients.items():
             directory = self._directory(node)
-            if directory != client.told:
-                client.told = directory
+            if directory != client.last_directory:
+                client.last_directory = directory
                 outgoing.append((node, directory))
         return outgoing
 
     def _directory(self, client: NodeId) -> Directory:
-        own = self._seatings.get(Place(client, node=client))
-        seats = [self._as_loaded(seat) for seat in (own.seats if own else self.seats)[:SEATS_MAX]]
+        own = self._assigners.get(Place(client, node=client))
+        seats = [
+            self._as_loaded(seat)
+            for seat in (own.assignments if own else self.assignments)[:ASSIGNMENTS_MAX]
+        ]
         ready = [key for key in self.replicas if self.is_loaded(*key)]
-        ready.sort(key=lambda key: (key[0] in self._barred, -self.replicas[key].wanted_at, key))
+        ready.sort(key=lambda key: (key[0] in self._excluded, -self.replicas[key].wanted_at, key))
         message = self.diagnosis()[:TEXT_MAX]
-        shown = tuple(sorted(ready[:SEATS_MAX]))
+        shown = tuple(sorted(ready[:ASSIGNMENTS_MAX]))
         return Directory(self._spec.name, self._spec, tuple(seats), shown, message)
 
-    def _as_loaded(self, seat: Seat) -> Seat:
+    def _as_loaded(self, seat: ReplicaAssignment) -> ReplicaAssignment:
         if not self.is_loaded(seat.successor, seat.stage):
             seat = replace(seat, successor=None, switch_at=None)
         return seat if self.is_loaded(seat.holder, seat.stage) else replace(seat, holder=None)

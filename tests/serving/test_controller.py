@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Container
 
-from meshd.serving import keeper as keepers
-from meshd.serving.keeper import Deployment, Keeper
-from meshd.serving.outlook import Outlook, Place
+from meshd.serving import controller as keepers
+from meshd.serving.controller import Deployment, ModelController
+from meshd.serving.coverage import Place, PlaceCoverage
 from protocols.serve import Directory, Load, ModelPart, ModelSpec, ReplicaState, Unload, Usage
 from protocols.types import SECOND, Cid, Instant, NodeId
 
@@ -19,15 +19,15 @@ class Hosts:
 
     def __init__(self, replicas_max: int = 1) -> None:
         deployment = Deployment(SPEC, 0, replicas_max=replicas_max)
-        self.keeper = Keeper(ME, deployment, self, pace=1)  # type: ignore[arg-type]
+        self.keeper = ModelController(ME, deployment, self, pace=1)  # type: ignore[arg-type]
         self.now, self.load = 0, 0.0
         self.loaded: set[NodeId] = set()
         self.faults: dict[NodeId, str] = {}
         self.told: list[Directory] = []
 
-    def outlook(self, place: Place, barred: Container[NodeId], now: Instant) -> Outlook:
+    def outlook(self, place: Place, barred: Container[NodeId], now: Instant) -> PlaceCoverage:
         nodes = (C, B, A) if place.node == SHIP else (A, B, C)
-        return Outlook({node: 0 for node in nodes if node not in barred}, {})
+        return PlaceCoverage({node: 0 for node in nodes if node not in barred}, {})
 
     def run(self, seconds: int) -> list[NodeId | None]:
         for _ in range(5 * seconds):
@@ -39,13 +39,13 @@ class Hosts:
                     self.loaded.discard(node)
                 elif isinstance(message, Load) and self.faults.get(node) != "silent":
                     self._answer(node)
-        return [seat.holder for seat in self.keeper.seats]
+        return [seat.holder for seat in self.keeper.assignments]
 
     def _answer(self, node: NodeId) -> None:
         state = ReplicaState(7, 0, "failed", code="bad-model", message=f"{node}: no")
         if node not in self.faults:
             self.loaded.add(node)
-            state = ReplicaState(7, 0, "ready", min(1.0, self.load / len(self.keeper.seats)))
+            state = ReplicaState(7, 0, "ready", min(1.0, self.load / len(self.keeper.assignments)))
         self.keeper.on_state(node, state, self.now)
 
 
@@ -63,7 +63,7 @@ def test_a_node_that_fails_or_falls_silent_is_replaced() -> None:
     assert hosts.run(2) == [B] and hosts.keeper.diagnosis() == ""
     hosts.faults[B] = "silent"
     assert hosts.run(keepers.MISSED_MAX + 2) == [C]
-    assert [change.why for change in hosts.keeper.hand_overs] == ["begun", "lost", "lost"]
+    assert [change.why for change in hosts.keeper.handovers] == ["begun", "lost", "lost"]
 
 
 def test_a_model_that_no_node_loads_says_why() -> None:
@@ -77,10 +77,10 @@ def test_everywhere_is_where_the_clients_are() -> None:
     hosts = Hosts()
     assert hosts.run(1) == [A]
     ((_, first),) = hosts.keeper.on_locate(SHIP, Usage(), hosts.now)
-    assert isinstance(first, Directory) and first.seats[0].holder == A  # at once, if far
+    assert isinstance(first, Directory) and first.assignments[0].holder == A  # at once, if far
     assert hosts.run(5) == [C] and hosts.loaded == {C}
     assert all(directory.ready for directory in hosts.told)
-    assert hosts.told[-1].seats[0].holder == C
+    assert hosts.told[-1].assignments[0].holder == C
     assert hosts.run(10) == [A]  # the ship no longer asks
 
 

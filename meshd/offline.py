@@ -18,9 +18,8 @@ from meshd.adapters.atomic_file import write_atomically
 from meshd.adapters.clock import MissionClock
 from meshd.adapters.compiler import compile_kernels
 from meshd.adapters.sky_files import check_memory, fits_memory, load_sky, load_stations
-from meshd.adapters.terminal import print_status, working
+from meshd.adapters.terminal import print_status, print_warning, working
 from meshd.adapters.user_files import expand_station_files, read_user_text, with_user_functions
-from meshd.cli.output import print_warning
 from meshd.contacts import ContactPlan, LinkPolicy, build_plan, policy_with, rules_of
 from meshd.contacts.explain import LinkGeometry
 from meshd.contacts.link_policy import routing_of
@@ -156,7 +155,7 @@ class OfflineContext:
         if self.imported is not None:
             refused = self.imported.refused
             age = None
-            warnings = [*describe_rejections(refused), *self.imported.doubts]
+            warnings = [*describe_rejections(refused), *self.imported.cautions]
         else:
             assert self.loaded is not None
             loaded = self.loaded.during(at, at + length)
@@ -376,7 +375,7 @@ class TopologyReport:
                 return self._saved_plan(bytes(content))
         span = self.plan.start, self.plan.end
         loaded = load_sky([str(path)], self.sky.stations, self.policy.rules).during(*span)
-        for line in (*describe_rejections(loaded.refused), *loaded.doubts):
+        for line in (*describe_rejections(loaded.refused), *loaded.cautions):
             print_warning(line)
         return _build(loaded.sky, self.policy, *span)
 

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from meshd.workers.child import limits
-from meshd.workers.resident_calls import (
+from meshd.workers.model_calls import (
     CALL_BYTES_MAX,
     Call,
     DecodeTokens,
@@ -28,7 +28,7 @@ from protocols.errors import MeshError
 from protocols.jobspec import ANY_ACCELERATOR, CPU
 
 
-class _Resident:
+class _ModelHost:
     def __init__(self) -> None:
         self._model: Any = None
         self._memory_bytes = 0
@@ -87,7 +87,7 @@ class _Resident:
 
 def main() -> None:
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    resident = _Resident()
+    resident = _ModelHost()
     reader = DelimitedReader(CALL_BYTES_MAX)
     calls: msgspec.msgpack.Decoder[Call] = msgspec.msgpack.Decoder(Call)
     with socket.socket(fileno=0) as channel, suppress(ConnectionError):

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager
 from meshd.core import BlobFailed, BlobStored, BlobUnwanted, BlobWanted
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
-from meshd.workers.resident import ResidentWorker, open_resident
+from meshd.workers.model_worker import ModelWorker, open_model_worker
 from protocols import cid as cids
 from protocols.errors import MeshError, ProtocolError
 from protocols.types import MINUTE, Cid, NodeId
@@ -19,9 +19,9 @@ PATIENCE_NS = 2 * MINUTE
 
 
 @asynccontextmanager
-async def resident_with(
+async def model_worker_with(
     context: DaemonContext, files: Mapping[str, Cid], source: NodeId
-) -> AsyncIterator[ResidentWorker]:
+) -> AsyncIterator[ModelWorker]:
     """A worker with these blobs as files; those not here are fetched. Raises MeshError."""
     names = [cids.check(cid, ProtocolError) for cid in files.values()]
     wanted = dict.fromkeys(names)
@@ -29,7 +29,7 @@ async def resident_with(
         await _fetch(context, wanted, source)
         with context.blobs.using(*names) as paths:
             named = dict(zip(files, paths, strict=True))
-            async with open_resident(context.home / FOLDER, named) as worker:
+            async with open_model_worker(context.home / FOLDER, named) as worker:
                 yield worker
     finally:
         release_blobs(context, wanted)

@@ -2,79 +2,92 @@
 
 from __future__ import annotations
 
+from meshd.serving.assignments import MARGIN_NS, ReplicaAssigner
 from meshd.serving.choice import UNANSWERED_MAX, Liveness, route_of, serving_nodes
-from meshd.serving.outlook import Outlook
+from meshd.serving.coverage import PlaceCoverage
 from meshd.serving.quota import RequestQuota
-from meshd.serving.seats import MARGIN_NS, Seating
-from protocols.serve import Directory, ModelPart, ModelSpec, Seat
+from protocols.serve import Directory, ModelPart, ModelSpec, ReplicaAssignment
 from protocols.types import MILLISECOND, SECOND, Cid, NodeId
 
 A, B, C, D = map(NodeId, "abcd")
 
 
-def outlook(**passes: tuple[int, int]) -> Outlook:
+def outlook(**passes: tuple[int, int]) -> PlaceCoverage:
     spans = {NodeId(node): [(a * SECOND, b * SECOND)] for node, (a, b) in passes.items()}
-    return Outlook(dict.fromkeys(spans, 0), spans)
+    return PlaceCoverage(dict.fromkeys(spans, 0), spans)
 
 
-def follow(seating: Seating, sky: Outlook, seconds: range, slow: str = "") -> list[tuple]:
+def follow(
+    seating: ReplicaAssigner, sky: PlaceCoverage, seconds: range, slow: str = ""
+) -> list[tuple]:
     steps = (seating.advance(sky, lambda node, _: node != slow, at * SECOND) for at in seconds)
     return [(change.at / SECOND, change.after, change.why) for step in steps for change in step]
 
 
 def test_the_longest_stay_serves_and_its_successor_takes_over_before_it_sets() -> None:
     sky = outlook(a=(0, 100), b=(0, 300), c=(200, 400), d=(280, 700))
-    seating = Seating("", [0], spares=False)
+    seating = ReplicaAssigner("", [0], spares=False)
     assert follow(seating, sky, range(240)) == [(0, B, "begun")]
-    assert seating.seats == [Seat("", 0, B)]
+    assert seating.assignments == [ReplicaAssignment("", 0, B)]
     follow(seating, sky, range(240, 241))
-    assert seating.seats == [Seat("", 0, B, D, 300 * SECOND - MARGIN_NS)]
+    assert seating.assignments == [ReplicaAssignment("", 0, B, D, 300 * SECOND - MARGIN_NS)]
     assert follow(seating, sky, range(241, 600)) == [(299.5, D, "left")]
 
 
 def test_a_satellite_that_rises_at_the_last_moment_follows_only_if_no_other_does() -> None:
     sky = outlook(a=(0, 100), b=(50, 200), c=(100, 900))
-    assert follow(Seating("", [0], spares=False), sky, range(101))[1] == (99.5, B, "left")
+    assert follow(ReplicaAssigner("", [0], spares=False), sky, range(101))[1] == (99.5, B, "left")
 
 
 def test_with_one_antenna_the_switch_is_where_the_contacts_meet() -> None:
-    changes = follow(Seating("", [0], spares=False), outlook(a=(0, 90), b=(90, 200)), range(100))
+    changes = follow(
+        ReplicaAssigner("", [0], spares=False), outlook(a=(0, 90), b=(90, 200)), range(100)
+    )
     assert changes == [(0, A, "begun"), (90, B, "left")]
 
 
 def test_a_holder_stays_over_a_gap_and_while_its_successor_is_not_loaded() -> None:
     sky = outlook(a=(0, 50), b=(200, 250), c=(300, 400))
-    changes = follow(Seating("", [0], spares=False), sky, range(350), slow="b")
+    changes = follow(ReplicaAssigner("", [0], spares=False), sky, range(350), slow="b")
     assert changes == [(0, A, "begun"), (300, C, "left")]
 
 
 def test_three_nodes_share_three_stages_and_their_spares() -> None:
-    seating = Seating("", [0, 1, 2], spares=True)
-    follow(seating, Outlook({A: 0, B: 0, C: 0}, {}), range(3))
-    assert [seat.holder for seat in seating.seats] == [A, B, C]
-    assert all(seat.successor not in (None, seat.holder) for seat in seating.seats)
-    spare = seating.seats[1].successor
-    assert follow(seating, Outlook({A: 0, C: 0}, {}), range(3, 5)) == [(3, spare, "lost")]
-    assert all({seat.holder, seat.successor} == {A, C} for seat in seating.seats)
-    assert follow(seating, Outlook({}, {}), range(5, 7)) == []
+    seating = ReplicaAssigner("", [0, 1, 2], spares=True)
+    follow(seating, PlaceCoverage({A: 0, B: 0, C: 0}, {}), range(3))
+    assert [seat.holder for seat in seating.assignments] == [A, B, C]
+    assert all(seat.successor not in (None, seat.holder) for seat in seating.assignments)
+    spare = seating.assignments[1].successor
+    assert follow(seating, PlaceCoverage({A: 0, C: 0}, {}), range(3, 5)) == [(3, spare, "lost")]
+    assert all({seat.holder, seat.successor} == {A, C} for seat in seating.assignments)
+    assert follow(seating, PlaceCoverage({}, {}), range(5, 7)) == []
 
 
 def test_without_a_sky_a_seat_moves_only_to_a_node_that_is_much_nearer() -> None:
-    seating, ms = Seating("", [0], spares=False), MILLISECOND
-    follow(seating, Outlook({A: 20 * ms, B: 30 * ms}, {}), range(2))
-    assert follow(seating, Outlook({B: 15 * ms, A: 20 * ms}, {}), range(2, 5)) == []
-    assert follow(seating, Outlook({B: 5 * ms, A: 20 * ms}, {}), range(5, 8)) == [(5, B, "left")]
+    seating, ms = ReplicaAssigner("", [0], spares=False), MILLISECOND
+    follow(seating, PlaceCoverage({A: 20 * ms, B: 30 * ms}, {}), range(2))
+    assert follow(seating, PlaceCoverage({B: 15 * ms, A: 20 * ms}, {}), range(2, 5)) == []
+    assert follow(seating, PlaceCoverage({B: 5 * ms, A: 20 * ms}, {}), range(5, 8)) == [
+        (5, B, "left")
+    ]
 
 
 def test_a_client_switches_by_its_clock_and_falls_back_to_any_loaded_node() -> None:
-    directory = Directory("m", None, (Seat("", 0, A, B, 10),), ((A, 0), (B, 0), (C, 0)))
+    directory = Directory(
+        "m", None, (ReplicaAssignment("", 0, A, B, 10),), ((A, 0), (B, 0), (C, 0))
+    )
     asked = (((), 9), ((), 10), ((A,), 9), ((A, B), 9), ((A, B, C), 9))
     assert [serving_nodes(directory, *each) for each in asked] == [[A], [B], [B], [C], []]
 
 
 def test_a_route_is_that_of_the_nearest_place() -> None:
     spec = ModelSpec(1, "m", "chat", (ModelPart(Cid("x")),) * 2, 0)
-    seats = (Seat("far", 0, A), Seat("far", 1, B), Seat("near", 0, C, A), Seat("near", 1, D))
+    seats = (
+        ReplicaAssignment("far", 0, A),
+        ReplicaAssignment("far", 1, B),
+        ReplicaAssignment("near", 0, C, A),
+        ReplicaAssignment("near", 1, D),
+    )
     directory, delays = Directory("m", spec, seats, ((B, 1),)), {A: 9, C: 1}
     assert route_of(directory, delays, (), 0) == ((C, A), (D, B))
     assert route_of(directory, delays, (C, D), 0) == ((A, None), (B, None))
