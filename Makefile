@@ -14,6 +14,7 @@ BIN := $(VENV)/bin
 READY := $(VENV)/.ready
 # Three workers suit two cores: a third of the time of tests is waiting for daemons.
 PYTEST := OPENBLAS_NUM_THREADS=1 $(BIN)/python -m pytest -n 3 --dist loadfile --no-loadscope-reorder
+INSTALLER := PYTHON="$(PYTHON)" sh meshd/install.sh
 JS := tests/interop/node_modules/.package-lock.json
 
 .PHONY: help setup install uninstall run test test-long test-macos check bench sim lock clean swarm mutants soak long interop docs page pictures
@@ -21,87 +22,19 @@ JS := tests/interop/node_modules/.package-lock.json
 help: ## List the targets
 	awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-10s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
 
-# Shell: makes the environment $$env with what $$lock pins. `add` then installs more into it.
-# Written for Apple's make 3.81 and any POSIX shell.
-define ENVIRONMENT
-set -e; scratch=$$(mktemp -d); trap 'rm -rf "$$scratch"' EXIT; trap 'exit 130' INT TERM; \
-export UV_SYSTEM_CERTS=1 PIP_DISABLE_PIP_VERSION_CHECK=1; \
-fail() { echo "meshd: $$*" >&2; exit 1; }; \
-suits() { "$$1" -c "import sys, $$2; sys.exit(not (3, 11) <= sys.version_info < (3, 14))" 2>/dev/null; }; \
-add_uv() { \
-  awk '/^uv==/ {on = 1} on {print} on && !/\\$$/ {exit}' requirements.lock >"$$scratch/uv.lock"; \
-  "$$1/bin/python" -m pip install --quiet --no-deps --require-hashes -r "$$scratch/uv.lock"; }; \
-add() { \
-  "$$env/bin/uv" pip install --quiet --no-config --python "$$env/bin/python" --no-deps "$$@" || { \
-    echo 'uv could not; pip tries, which takes minutes' >&2; \
-    "$$env/bin/python" -m pip install --quiet --no-deps "$$@"; } || \
-  fail 'the installation failed; docs/install.md says which systems were tried'; }; \
-python="$(PYTHON)"; \
-[ -z "$$python" ] || suits "$$python" ensurepip || \
-  fail "PYTHON=$$python is no Python 3.11 to 3.13 with its venv module"; \
-if [ -n "$$python" ] || ! suits "$$env/bin/python" pip; then \
-  for python in "$$python" python3.11 python3.12 python3.13 python3; do \
-    suits "$$python" ensurepip && break; python=; \
-  done; \
-  if [ -z "$$python" ]; then \
-    echo "meshd needs Python 3.11 to 3.13 with its venv module, and found" \
-      "$$(python3 --version 2>/dev/null || echo none): taking 3.13 through uv"; \
-    if ! uv=$$(command -v uv); then \
-      python3 -m venv "$$scratch/uv" >/dev/null 2>&1 || \
-        fail 'install uv, or python3 with its venv module (Debian, Ubuntu: python3-venv)'; \
-      add_uv "$$scratch/uv"; uv=$$scratch/uv/bin/uv; \
-    fi; \
-    UV_PYTHON_INSTALL_BIN=0 "$$uv" python install 3.13 || \
-      fail 'uv cannot fetch Python 3.13; install it, and add PYTHON=/its/path to this command'; \
-    python=$$("$$uv" python find --no-project --system --python-preference only-managed 3.13); \
-  fi; \
-  echo "Making $$env with $$("$$python" --version)"; \
-  python=$$("$$python" -c 'import sys; print(sys._base_executable)'); \
-  [ ! -f "$$env/pyvenv.cfg" ] || rm -rf "$$env"; \
-  "$$python" -m venv "$$env"; \
-fi; \
-echo "Installing what $$lock pins"; \
-add_uv "$$env"; \
-add --require-hashes -r "$$lock"; \
-: 'Release 0.1.0 was a distribution called meshd, with the same files.'; \
-"$$env/bin/uv" pip uninstall --quiet --python "$$env/bin/python" meshd meshd-orbit
-endef
-
-# Shell: the absolute $$prefix and the $$env below it. Not every shell expands PREFIX=~/there.
-define PLACES
-prefix="$(PREFIX)"; \
-case "$$prefix" in /*) ;; '~' | '~/'*) prefix=$$HOME$$(echo "$$prefix" | cut -c2-) ;; *) prefix=$$PWD/$$prefix ;; esac; \
-env=$$prefix/lib/meshd
-endef
-
-setup: $(READY) ## Make .venv with everything pinned in requirements.lock (once)
+setup: $(READY) ## Create .venv with everything that requirements.lock pins
 	$(BIN)/python -m meshd.adapters.compiler
 
 $(READY): requirements.lock pyproject.toml
-	rm -f $@; env=$(VENV); lock=requirements.lock; $(ENVIRONMENT); \
-	add --no-build-isolation -e .; \
+	rm -f $@
+	$(INSTALLER) develop "$(VENV)"
 	touch $@
 
 install: ## Put meshd and meshsim into PREFIX/bin (~/.local), in an environment of their own
-	$(PLACES); lock=install.lock; \
-	mkdir -p "$$prefix/bin" "$$env" && [ -w "$$prefix/bin" ] && [ -w "$$env" ] || { \
-	  echo "meshd: cannot write to $$prefix; name a folder of yours: make install PREFIX=..." >&2; exit 1; }; \
-	$(ENVIRONMENT); \
-	export UV_COMPILE_BYTECODE=1; add .; \
-	"$$env/bin/uv" pip uninstall --quiet --python "$$env/bin/python" uv; \
-	"$$env/bin/python" -P -m meshd.adapters.compiler; \
-	for command in meshd meshsim; do ln -sf "$$env/bin/$$command" "$$prefix/bin/$$command"; done; \
-	echo "Installed meshd and meshsim in $$prefix/bin. Try: meshd demo --open"; \
-	[ "$$(command -v meshd)" -ef "$$prefix/bin/meshd" ] || \
-	  echo "First put them on your PATH: export PATH=\"$$prefix/bin:\$$PATH\""
+	$(INSTALLER) install "$(PREFIX)"
 
-uninstall: ## Remove what make install has put into PREFIX; homes of daemons stay
-	$(PLACES); \
-	[ -f "$$env/pyvenv.cfg" ] || { echo "meshd is not installed in $$prefix" >&2; exit 1; }; \
-	for command in meshd meshsim; do \
-	  [ ! "$$prefix/bin/$$command" -ef "$$env/bin/$$command" ] || rm "$$prefix/bin/$$command"; \
-	done; \
-	rm -rf "$$env"; echo "Removed meshd and meshsim from $$prefix"
+uninstall: ## Remove what make install put into PREFIX; the daemons' homes are kept
+	$(INSTALLER) uninstall "$(PREFIX)"
 
 run: setup ## The demo: a constellation of daemons, a route, a job that loses a satellite (ARGS=--open)
 	$(BIN)/meshd demo $(ARGS)

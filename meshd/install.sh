@@ -1,0 +1,132 @@
+#!/bin/sh
+# Creates and removes the Python environments of meshd. The Makefile runs it from the root of a
+# checkout, and it works in any POSIX shell.
+#
+#   install.sh develop VENV       an editable installation with the developers' tools
+#   install.sh install PREFIX     meshd and meshsim in PREFIX/bin, in an environment of their own
+#   install.sh uninstall PREFIX   removes what `install` created
+#
+# The variable PYTHON selects the interpreter. By default the first suitable one on PATH is used.
+set -e
+
+export UV_SYSTEM_CERTS=1 PIP_DISABLE_PIP_VERSION_CHECK=1
+scratch=$(mktemp -d)
+trap 'rm -rf "$scratch"' EXIT
+trap 'exit 130' INT TERM
+
+fail() {
+  echo "meshd: $*" >&2
+  exit 1
+}
+
+# is_suitable PYTHON MODULE: succeeds if meshd supports that Python, and it has the module.
+is_suitable() {
+  "$1" -c "import sys, $2; sys.exit(not (3, 11) <= sys.version_info < (3, 14))" 2>/dev/null
+}
+
+# add_uv ENV: installs the version of uv that requirements.lock pins.
+add_uv() {
+  awk '/^uv==/ {on = 1} on {print} on && !/\\$/ {exit}' requirements.lock >"$scratch/uv.lock"
+  "$1/bin/python" -m pip install --quiet --no-deps --require-hashes -r "$scratch/uv.lock"
+}
+
+# add ARGUMENT...: installs packages into $env with uv, or with pip if uv fails.
+add() {
+  "$env/bin/uv" pip install --quiet --no-config --python "$env/bin/python" --no-deps "$@" && return
+  echo 'uv failed; trying pip instead, which takes minutes' >&2
+  "$env/bin/python" -m pip install --quiet --no-deps "$@" ||
+    fail 'the installation failed; docs/install.md lists the systems that are known to work'
+}
+
+# Sets $python to a suitable interpreter, which uv downloads if this machine has none.
+find_python() {
+  for python in "$PYTHON" python3.11 python3.12 python3.13 python3; do
+    if is_suitable "$python" ensurepip; then return; fi
+  done
+  echo "meshd needs Python 3.11 to 3.13 with its venv module, and found" \
+    "$(python3 --version 2>/dev/null || echo none): taking 3.13 through uv"
+  if ! uv=$(command -v uv); then
+    python3 -m venv "$scratch/uv" >/dev/null 2>&1 ||
+      fail 'install uv, or python3 with its venv module (Debian, Ubuntu: python3-venv)'
+    add_uv "$scratch/uv"
+    uv=$scratch/uv/bin/uv
+  fi
+  UV_PYTHON_INSTALL_BIN=0 "$uv" python install 3.13 ||
+    fail 'uv cannot fetch Python 3.13; install it, and add PYTHON=/its/path to this command'
+  python=$("$uv" python find --no-project --system --python-preference only-managed 3.13)
+}
+
+# make_environment LOCK: creates $env unless a usable one exists, and installs what LOCK pins.
+make_environment() {
+  [ -z "$PYTHON" ] || is_suitable "$PYTHON" ensurepip ||
+    fail "PYTHON=$PYTHON is not a Python 3.11 to 3.13 with its venv module"
+  if [ -n "$PYTHON" ] || ! is_suitable "$env/bin/python" pip; then
+    find_python
+    echo "Making $env with $("$python" --version)"
+    python=$("$python" -c 'import sys; print(sys._base_executable)')
+    [ ! -f "$env/pyvenv.cfg" ] || rm -rf "$env"
+    "$python" -m venv "$env"
+  fi
+  echo "Installing what $1 pins"
+  add_uv "$env"
+  add --require-hashes -r "$1"
+  # Release 0.1.0 was a distribution called meshd, with the same files as meshd-orbit.
+  "$env/bin/uv" pip uninstall --quiet --python "$env/bin/python" meshd meshd-orbit
+}
+
+# locate PREFIX: sets the absolute $prefix and the $env below it.
+locate() {
+  case $1 in
+  /*) prefix=$1 ;;
+  \~ | \~/*) prefix=$HOME${1#?} ;; # not every shell expands the tilde in PREFIX=~/there
+  *) prefix=$PWD/$1 ;;
+  esac
+  env=$prefix/lib/meshd
+}
+
+# is_same_file A B: succeeds if both paths exist and lead to one file.
+is_same_file() {
+  # shellcheck disable=SC3013 # -ef is in POSIX since 2024, and in dash, bash and zsh for long
+  [ "$1" -ef "$2" ]
+}
+
+develop() {
+  env=$1
+  make_environment requirements.lock
+  add --no-build-isolation -e .
+}
+
+install() {
+  locate "$1"
+  if ! mkdir -p "$prefix/bin" "$env" || [ ! -w "$prefix/bin" ] || [ ! -w "$env" ]; then
+    fail "cannot write to $prefix; name a folder of yours: make install PREFIX=..."
+  fi
+  make_environment install.lock
+  export UV_COMPILE_BYTECODE=1
+  add .
+  "$env/bin/uv" pip uninstall --quiet --python "$env/bin/python" uv
+  "$env/bin/python" -P -m meshd.adapters.compiler
+  for command in meshd meshsim; do
+    ln -sf "$env/bin/$command" "$prefix/bin/$command"
+  done
+  echo "Installed meshd and meshsim in $prefix/bin. Try: meshd demo --open"
+  is_same_file "$(command -v meshd)" "$prefix/bin/meshd" ||
+    echo "First put them on your PATH: export PATH=\"$prefix/bin:\$PATH\""
+}
+
+uninstall() {
+  locate "$1"
+  [ -f "$env/pyvenv.cfg" ] || fail "nothing to remove: meshd is not installed in $prefix"
+  for command in meshd meshsim; do
+    if is_same_file "$prefix/bin/$command" "$env/bin/$command"; then rm "$prefix/bin/$command"; fi
+  done
+  rm -rf "$env"
+  echo "Removed meshd and meshsim from $prefix"
+}
+
+case $1 in
+develop) develop "$2" ;;
+install) install "$2" ;;
+uninstall) uninstall "$2" ;;
+*) fail 'usage: install.sh develop VENV | install PREFIX | uninstall PREFIX' ;;
+esac

@@ -1,0 +1,18 @@
+"""The project's shell scripts pass ShellCheck."""
+
+from __future__ import annotations
+
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+
+
+@pytest.mark.skipif(shutil.which("shellcheck") is None, reason="shellcheck is not installed")
+@pytest.mark.parametrize("script", ["meshd/install.sh", ".ci/run"])
+def test_shellcheck_finds_nothing(script: str) -> None:
+    check = subprocess.run(["shellcheck", script], cwd=ROOT, capture_output=True, text=True)
+    assert (check.returncode, check.stdout) == (0, "")
