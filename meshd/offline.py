@@ -1,8 +1,8 @@
-"""Answers of `meshd links`, `route`, `region`, `export` and `topology` without a daemon.
+"""Computes the results of `meshd links`, `route`, `region`, `export` and `topology` offline.
 
-`OfflineSource.open` turns the options --constellation, --catalog or --plan into an
-`OfflineContext`, which predicts contacts. The functions below answer from it, with the same JSON as
-a daemon. This module loads NumPy and the kernels: import it only when a command uses it.
+`OfflineSource.open` turns --constellation, --catalog or --plan into an `OfflineContext`, which
+predicts contacts without a daemon. The functions here use it to produce the same JSON as a daemon.
+This module loads NumPy and the compiled kernels, so import it only when a command needs it.
 """
 
 from __future__ import annotations
@@ -47,19 +47,33 @@ from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant
 
 @dataclass(frozen=True, slots=True)
 class OfflineSource:
-    """The options that name a sky or a contact plan: one of the first three, and link rules."""
+    """The command-line options that select the orbits or contact plan for an offline query.
+
+    Exactly one of `constellation`, `catalog` and `plan` must be set.
+    """
 
     constellation: str | None = None
+    """The name of a preset, or a constellation code."""
     catalog: list[str] | None = None
+    """Paths of files or folders with orbital elements or ephemerides."""
     plan: str | None = None
+    """The path of a contact plan in ION format."""
     link: Sequence[str] | None = None
+    """Link rules that override the defaults, each as KEY=VALUE."""
 
     @property
     def name(self) -> str:
+        """The source as the user typed it, for labelling results."""
         return self.constellation or self.plan or " ".join(self.catalog or ())
 
     def open(self, places: Sequence[str]) -> OfflineContext:
-        """Load the source; cities and points among the places become stations of its sky."""
+        """Load the constellation or contact plan, and resolve the given place names in it.
+
+        Cities and coordinates among `places` are added to a constellation as ground stations.
+
+        Raises:
+            InputError: "usage" unless exactly one source is set.
+        """
         if sum(map(bool, (self.constellation, self.catalog, self.plan))) != 1:
             raise InputError("usage", "give one of --constellation, --catalog and --plan")
         compile_kernels(lambda line: print_status(f"meshd: {line}"))
@@ -67,7 +81,7 @@ class OfflineSource:
         rules = rules_of(self.link or ())
         if self.plan:
             if unused := sorted(rules.keys() - {"routing"}):
-                print_warning(f"a plan has its contacts already: {unused[0]} changes nothing")
+                print_warning(f"link rule {unused[0]} changes nothing: --plan has fixed contacts")
             with working("reading the plan"):
                 imported = read_ion(read_user_text(Path(self.plan)), now)
             routing = routing_of(with_user_functions(rules).get("routing"))
@@ -81,6 +95,7 @@ class OfflineSource:
         return OfflineContext(names, first_instant(sky, now), replace(loaded, sky=sky), policy)
 
     def load(self, rules: int) -> LoadedSky:
+        """Load the constellation or catalog, using version `rules` of `meshd/sky/rules.py`."""
         with working("reading the sky"):
             if self.constellation:
                 return sky_from_constellation(self.constellation)
@@ -88,13 +103,14 @@ class OfflineSource:
 
 
 def _build(sky: Sky, policy: LinkPolicy, start: Instant, end: Instant) -> ContactPlan:
+    """Predict a contact plan while showing progress, after checking that it fits in memory."""
     check_memory(sky.n_sites, end - start)
     with working("predicting contacts"):
         return check_rule(build_plan(sky, policy, start, end))
 
 
 def _check_ends(places: Sequence[str]) -> None:
-    """The ends of a question are one place each."""
+    """Raise InputError "usage" if an endpoint of a query is a file with several stations."""
     for place in places:
         if (count := len(list(expand_station_files([place])))) > 1:
             message = f"{place} has {count} stations: name one, and add --stations {place}"
@@ -103,22 +119,29 @@ def _check_ends(places: Sequence[str]) -> None:
 
 @dataclass(frozen=True, slots=True)
 class OfflineContext:
-    """An opened source: a sky with its policy, or an imported plan."""
+    """A loaded source of contacts: a constellation with its link policy, or an imported plan."""
 
     names: tuple[str, ...]
-    """Of the places that it was opened for."""
+    """Canonical site names of the places passed to `OfflineSource.open`, in the same order."""
     now: Instant
-    """When an answer begins unless a time is given."""
+    """The default start time of a query, and the base for relative times such as +20m."""
     loaded: LoadedSky | None = field(default=None, repr=False)
+    """The constellation, or None for an imported plan."""
     policy: LinkPolicy | None = None
+    """The constellation's link policy, or None for an imported plan."""
     imported: ImportedPlan | None = field(default=None, repr=False)
+    """The contact plan read from `--plan`, or None for a constellation."""
 
     def at(self, text: str | None) -> Instant:
-        """The instant of an option such as --at."""
+        """Parse a time option such as `--at`, returning `now` if it was not given."""
         return parse_time(text, self.now) if text else self.now
 
     def with_named_stations(self) -> OfflineContext:
-        """Without the stations that came with the sky, as Hypatia's do, unless they were named."""
+        """Return a context with only the ground stations that the user named.
+
+        This drops the stations that come with some constellations, such as Hypatia's. If the user
+        named none, the context is returned unchanged.
+        """
         if self.loaded is None or not self.names:
             return self
         sky = self.loaded.sky
@@ -127,12 +150,16 @@ class OfflineContext:
         return replace(self, loaded=replace(self.loaded, sky=sky.with_stations(stations)))
 
     def end_of(self, start: Instant, length: Duration) -> Instant:
-        """The end of a span, which does not exceed an imported plan."""
+        """Return `start + length`, limited to the end of the imported plan if there is one."""
         end = start + length
         return end if self.imported is None else min(end, self.imported.plan.end)
 
     def plan(self, start: Instant, end: Instant) -> ContactPlan:
-        """The contacts of a span. Raises InputError "bad-window" after an imported plan."""
+        """Return a contact plan from `start` to `end`, either predicted or imported.
+
+        Raises:
+            InputError: "bad-window" if an imported plan ends at or before `start`.
+        """
         if self.imported is None:
             assert self.loaded is not None and self.policy is not None
             return _build(self.loaded.sky, self.policy, start, end)
@@ -143,7 +170,10 @@ class OfflineContext:
         return plan if plan.start <= start else replace(plan, start=start, cache={})
 
     def geometry(self) -> LinkGeometrySource:
-        """The positions at an instant, which explain why a link is missing; None for a plan."""
+        """Return a function that gives the link geometry at a time, to explain missing links.
+
+        For an imported plan, which has no positions, the function always returns None.
+        """
         loaded = self.loaded
         policy = self.policy
         if loaded is None or policy is None:
@@ -151,7 +181,11 @@ class OfflineContext:
         return lambda at: LinkGeometry.of(loaded.sky, policy, at)
 
     def report_source(self, at: Instant, length: Duration) -> dict[str, Any]:
-        """Print warnings about the source, and return what every answer says about it."""
+        """Print warnings about the source data, and return the fields that describe it in JSON.
+
+        The fields are the warnings, the rejected input entries, and the age of the orbital
+        elements, for the period of `length` that starts at `at`.
+        """
         if self.imported is not None:
             refused = self.imported.refused
             age = None
@@ -185,7 +219,11 @@ class OfflineContext:
 def offline_links(
     places: Sequence[str], source: OfflineSource, start: str | None, duration: str | None
 ) -> dict[str, Any]:
-    """The contacts of the first place with all others."""
+    """Return the JSON result of `meshd links`: the predicted contacts of `places[0]`.
+
+    Any further places are added as ground stations. `start` and `duration` are the unparsed values
+    of `--from` and `--for`.
+    """
     length = links_span(duration)
     _check_ends(places[:1])
     context = source.open(places)
@@ -210,17 +248,19 @@ def offline_links(
 # --- meshd route ----------------------------------------------------------------------------------
 
 LONGER_NS = (HOUR, 6 * HOUR, DAY, 3 * DAY, 7 * DAY)
-"""Spans that are searched in turn for a path that waits for contacts, while there is none."""
+"""Increasingly long search windows, tried in turn until a store-and-forward path is found."""
 
 SEARCHED_SITES_MAX = 200
-"""A larger sky is searched for a day alone."""
+"""Maximum number of sites for which the search for a path looks more than one day ahead."""
 
 
 class FoundRoute(NamedTuple):
-    """The answer for one pair under one source; over time also its timelines."""
+    """The result of a route query for one pair of endpoints in one constellation or plan."""
 
     answer: dict[str, Any]
+    """The result in the JSON form of `meshd route`."""
     timelines: TimelineAnswer | None = None
+    """The paths over time for a `--timeline` query, or None for a single instant."""
 
 
 def offline_routes(
@@ -229,9 +269,13 @@ def offline_routes(
     sources: Sequence[OfflineSource],
     query: RouteQuery,
 ) -> list[FoundRoute]:
-    """The route of each pair under each source, which its answer names as `sky`.
+    """Compute the route for each pair of endpoints in each source.
 
-    Raises "no-route" if there is one question alone; else its answer has no path.
+    Each result names its source under the key `sky`.
+
+    Raises:
+        MeshError: "no-route" if there is only one pair and one source, and no path exists. With
+            several, an unreachable pair gets a result with an empty path instead.
     """
     places = [place for pair in pairs for place in pair]
     _check_ends(places)
@@ -240,7 +284,7 @@ def offline_routes(
     for source in sources:
         context = source.open((*places, *stations))
         first = context.now if first is None else first
-        if abs(context.now - first) < HOUR:  # both mean the present, read a moment apart
+        if abs(context.now - first) < HOUR:  # Both are the current time, read a moment apart.
             context = replace(context, now=first)
         start = context.at(query.at)
         about = {"sky": source.name, **context.report_source(start, query.window_ns())}
@@ -263,11 +307,14 @@ def offline_routes(
 
 
 class _Prediction(NamedTuple):
+    """A contact plan and the period for which it was requested."""
+
     plan: ContactPlan
     start: Instant
     end: Instant
 
     def ends(self, names: tuple[str, str]) -> tuple[int, int]:
+        """Return the plan's site indices for a pair of endpoint names."""
         return self.plan.index_of(names[0]), self.plan.index_of(names[1])
 
 
@@ -277,6 +324,7 @@ def _instant(
     predict: Callable[[Duration], _Prediction],
     query: RouteQuery,
 ) -> dict[str, Any]:
+    """Find the route at one instant, looking further ahead until a path is found."""
     answer: dict[str, Any] = {}
     sites = context.loaded.sky.n_sites if context.loaded else 1
     longer = (span for span in LONGER_NS if span <= DAY or sites <= SEARCHED_SITES_MAX)
@@ -294,7 +342,7 @@ def _predict(context: OfflineContext, start: Instant, length: Duration) -> _Pred
 
 
 def _arrives(answer: dict[str, Any]) -> bool:
-    """Whether a packet or file that waits for contacts gets there."""
+    """Return whether a packet or transfer reaches its destination by waiting for contacts."""
     rides = answer.get("explain", {}).get("rides", ())
     return bool(rides) or answer.get("transfer", {}).get("arrive") is not None
 
@@ -319,7 +367,7 @@ def _timeline(
 
 @dataclass(frozen=True, slots=True)
 class TopologyReport:
-    """A sky, its structure and its plan, with the seconds that it took to compute them."""
+    """The data behind `meshd topology`: a constellation, its shells and its contact plan."""
 
     source: OfflineSource
     sky: Sky
@@ -327,17 +375,28 @@ class TopologyReport:
     policy: LinkPolicy
     plan: ContactPlan
     seconds: float
+    """Wall-clock time taken to compute the plan and detect the shells, in seconds."""
     warnings: list[str]
     refused: list[dict[str, Any]]
+    """Entries of the input files that were rejected, as JSON objects."""
     packed: bytes
-    """The plan as it is saved."""
+    """The contact plan in the binary format that `save` writes."""
 
     def save(self, path: Path) -> None:
-        """Write the plan, whole or not at all. Raises MeshError "unwritable-file"."""
+        """Write the contact plan to a file atomically.
+
+        Raises:
+            MeshError: "unwritable-file" if the file cannot be written.
+        """
         write_atomically(path, self.packed, 0o644)
 
     def answer(self, against: Path | None) -> dict[str, Any]:
-        """Figures by name; with a saved plan or other elements, the contacts that differ."""
+        """Return the topology metrics in the JSON form of `meshd topology`.
+
+        Args:
+            against: A saved plan or other orbital elements to compare with, or None. If given, the
+                result also counts the contacts that disappeared, appeared or moved.
+        """
         plan = self.plan
         structure = self.structure
         answer: dict[str, Any] = {
@@ -368,7 +427,7 @@ class TopologyReport:
         return answer
 
     def _plan_of(self, path: Path) -> ContactPlan:
-        """A saved plan of this sky, or the plan of other elements for the same policy and time."""
+        """Load a saved plan, or predict one from other elements with the same policy and period."""
         if not path.is_dir():
             content = Content.of(path)
             if bytes(content.between(0, len(NAME))) == NAME:
@@ -380,6 +439,9 @@ class TopologyReport:
         return _build(loaded.sky, self.policy, *span)
 
     def _saved_plan(self, data: bytes) -> ContactPlan:
+        """Decode a saved plan, falling back to the rules of release 0.1.0 if it was made
+        by them.
+        """
         try:
             return decode_plan(data, self.sky)
         except InputError as error:
@@ -397,9 +459,17 @@ def build_report(
     duration: str,
     places: Sequence[str],
 ) -> TopologyReport:
-    """The mesh of files or a preset over a span, with stations at these places.
+    """Predict the contact plan of a constellation and detect its shells, for `meshd topology`.
 
-    `rules` come before those of the source; a rule of None is left to the sky.
+    Args:
+        source: The catalog files or the preset to analyse.
+        rules: Link rules that override those in `source`. Values of None are ignored.
+        start: The value of `--from`, or None for the epoch of the newest elements.
+        duration: The length of the period, such as "2h".
+        places: Ground stations to add.
+
+    Raises:
+        InputError: "usage" unless `source` has exactly one of a catalog and a constellation.
     """
     if bool(source.catalog) == bool(source.constellation):
         raise InputError("usage", "give files of elements, or --constellation with a preset")
@@ -427,7 +497,7 @@ def build_report(
 
 
 def _start(sky: Sky, text: str | None) -> Instant:
-    """The time given, else the whole minute before the newest elements."""
+    """Parse `--from`, defaulting to the newest elements' epoch rounded down to a minute."""
     now = MissionClock().now()
     if text is not None:
         return parse_time(text, now)

@@ -1,8 +1,8 @@
-"""The `meshd` command: starts daemons, and asks them over their control sockets.
+"""The `meshd` command line, which starts daemons and talks to them over their control sockets.
 
-Every command is a function below, called as its function is; `SECTIONS` orders `--help`. The
-modules import neither trio nor libp2p, and neither NumPy nor the kernels: a command that needs them
-imports them when it runs.
+Each command is a function of the same name in a submodule. `COMMANDS` and `GROUPS` register them,
+and `SECTIONS` orders them in `--help`. To keep startup fast, trio, libp2p, NumPy and the compiled
+kernels are imported only when a command that needs them runs.
 """
 
 from __future__ import annotations
@@ -24,27 +24,32 @@ from protocols.errors import InputError, MeshError
 
 EPILOG = (
     "Exit codes: 0 ok, 1 failed, 2 usage, 3 no daemon, 4 not found, 5 no route or no "
-    "node for a job, 6 job failed, 7 time-out, 130 interrupted."
+    "node for a job, 6 job failed, 7 timeout, 130 interrupted."
 )
+"""List of exit codes at the end of every help page. The error reference is parsed from it."""
 
 
 SECTIONS = {
     "Try it": ("demo", "example"),
     "Run a daemon": ("up", "down", "drain", "config", "unit"),
-    "Look at it": ("dashboard", "top", "status", "id", "events", "doctor"),
+    "Inspect a daemon": ("dashboard", "top", "status", "id", "events", "doctor"),
     "Join a mesh": ("connect", "disconnect", "bootstrap", "operator", "peers", "nodes"),
     "Run work": ("job", "region"),
     "Serve models": ("serve", "infer", "model"),
     "Move data": ("send", "recv", "letters", "blob"),
-    "Carry traffic": ("forward", "proxy", "expose"),
+    "Tunnel traffic": ("forward", "proxy", "expose"),
     "Routes": ("route", "table", "ping", "trace"),
-    "The sky": ("constellations", "links", "elements", "topology", "export"),
+    "Orbits and links": ("constellations", "links", "elements", "topology", "export"),
     "This program": ("version", "completion"),
 }
+"""Headings of `meshd --help`, each with the commands listed under it."""
 
 
 class SectionedGroup(TyperGroup):
-    """Lists its commands by section. Typer does that only with rich, which takes 0.1 s to load."""
+    """A command group that lists its commands under section headings in `--help`.
+
+    Typer can only do this through rich, which takes 0.1 s to import.
+    """
 
     sections: ClassVar[dict[str, tuple[str, ...]]] = SECTIONS
 
@@ -59,7 +64,10 @@ class SectionedGroup(TyperGroup):
 
 
 class _Command(TyperCommand):
-    """Takes a negative number, or a point such as -17.8,179.9, for an argument and no option."""
+    """A command that parses a negative number or a point (-17.8,179.9) as an argument.
+
+    By default, the parser would reject either as an unknown option.
+    """
 
     def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
         options = {
@@ -72,6 +80,7 @@ class _Command(TyperCommand):
 
 
 def _group(help: str, *commands: str) -> typer.Typer:
+    """Create a Typer application from commands given as "module.function"."""
     group = typer.Typer(
         help=help,
         epilog=EPILOG,
@@ -87,10 +96,12 @@ def _group(help: str, *commands: str) -> typer.Typer:
 
 
 def _name_of(command: str) -> str:
+    """Return the command name for a "module.function" entry, without a trailing underscore."""
     return command.partition(".")[2].rstrip("_")
 
 
 def _function(command: str) -> Any:
+    """Import and return the function that a "module.function" entry names."""
     module, name = command.split(".")
     return getattr(import_module(f"{__name__}.{module}"), name)
 
@@ -131,17 +142,17 @@ COMMANDS = (
     "demo.demo",
     "completion.completion",
 )
-"""Functions of the modules here."""
+"""Top-level commands, each as "module.function" within this package."""
 
 GROUPS = {
     "config": (
-        "The settings of a home: show and change them.",
+        "Show and change the daemon's settings.",
         "config.show",
         "config.set_",
         "config.unset",
     ),
     "job": (
-        "Submit work to the mesh, follow it, fetch its results.",
+        "Submit jobs, monitor them and fetch their results.",
         "job.submit",
         "job_run.run",
         "job.validate",
@@ -156,14 +167,14 @@ GROUPS = {
         "job_result.result",
     ),
     "blob": (
-        "Files in the daemon's store, each named by its hash.",
+        "Store and fetch files, addressed by their content hash.",
         "blob.put",
         "blob.get",
         "blob.keep",
         "blob.ls",
     ),
     "region": (
-        "Satellites over a place, and services that stay there.",
+        "List the satellites over a place and run services on them.",
         "region.show",
         "region.run",
         "region.ls",
@@ -172,14 +183,14 @@ GROUPS = {
         "region.stop",
     ),
     "model": (
-        "Served models: where they are, and who uses them.",
+        "List, inspect and stop served models.",
         "model.ls",
         "model.status",
         "model.endpoint",
         "model.stop",
     ),
     "operator": (
-        "Certify nodes, revoke certificates, grant capabilities.",
+        "Manage node certificates and access tokens.",
         "operator.init",
         "operator.sign",
         "operator.revoke",
@@ -188,14 +199,14 @@ GROUPS = {
         "operator.show",
     ),
     "bootstrap": (
-        "Addresses that the daemon dials while it has no link.",
+        "Manage the addresses that the daemon dials to join a mesh.",
         "connect.add",
         "connect.rm",
         "connect.ls",
     ),
-    "example": ("Example jobs, on files of your own.", "demo.magika"),
+    "example": ("Run example jobs on your own files.", "demo.magika"),
 }
-"""The help of each, then its commands."""
+"""Command groups by name: the group's help text, followed by its "module.function" entries."""
 
 
 def _show_version(wanted: bool) -> None:
@@ -207,7 +218,9 @@ def _show_version(wanted: bool) -> None:
 def _options(
     version: Annotated[
         bool,
-        typer.Option("--version", callback=_show_version, is_eager=True, help="Show the version."),
+        typer.Option(
+            "--version", callback=_show_version, is_eager=True, help="Show the version and exit."
+        ),
     ] = False,
 ) -> None:
     pass
@@ -215,12 +228,20 @@ def _options(
 
 @cache
 def build_app(word: str = "", second_word: str = "") -> typer.Typer:
-    """All commands, or the one that these words name: to load all would double its time."""
+    """Build the Typer application, importing only the command that is about to run.
+
+    Importing every command would double the startup time.
+
+    Args:
+        word: The first command-line argument. If it names no command or group, all commands are
+            loaded.
+        second_word: The second argument, which selects a command within a group.
+    """
     commands = [each for each in COMMANDS if _name_of(each) == word]
     is_named = bool(commands) or word in GROUPS
-    about = "A daemon that makes satellites joined by lasers one computer."
+    about = "Run laser-linked satellites as one computer."
     app = _group(
-        f"{about}\n\nTo see it work: meshd demo --open", *(commands if is_named else COMMANDS)
+        f"{about}\n\nTo try it, run: meshd demo --open", *(commands if is_named else COMMANDS)
     )
     for name, (help, *members) in GROUPS.items():
         if name == word or not is_named:
@@ -231,13 +252,14 @@ def build_app(word: str = "", second_word: str = "") -> typer.Typer:
 
 
 def __getattr__(name: str) -> typer.Typer:
+    """Build the complete application on first access to `meshd.cli.app`."""
     if name != "app":
         raise AttributeError(name)
     return build_app()
 
 
 def main() -> None:
-    """Run one command; every failure is one line and an exit code."""
+    """Run the command in `sys.argv` and exit, reporting errors without a traceback."""
     completion_init()
     try:
         code = build_app(*sys.argv[1:3])(prog_name="meshd", standalone_mode=False)
@@ -251,13 +273,13 @@ def main() -> None:
     except (KeyboardInterrupt, typer.Abort):
         code = INTERRUPTED
     except BrokenPipeError:
-        sys.stderr.close()  # the reader of our output has ended: Python would print a traceback
+        sys.stderr.close()  # Otherwise Python prints a traceback when it flushes stdout at exit.
         code = FAILED
     sys.exit(code if isinstance(code, int) else 0)
 
 
 def _usage(error: ClickException) -> int:
-    """A wrong option or argument, with the parser's own message."""
+    """Print the parser's message about a bad option or argument, and return the exit code."""
     path = getattr(getattr(error, "ctx", None), "command_path", "meshd")
     message = error.format_message().rstrip(".")
     return print_error(InputError("usage", f"{message}; see: {path} --help"), _wants_json())

@@ -1,4 +1,4 @@
-"""`python -m meshd.cli`: how the unit of `meshd unit` starts its daemon."""
+"""Entry point for `python -m meshd.cli`, which the unit file from `meshd unit` runs."""
 
 from meshd.cli import main
 

@@ -1,4 +1,4 @@
-"""The outputs of a model's shards, joined along their first axis, as NPZ, CSV or JSON."""
+"""Concatenates the output arrays of a model's shards into one NPZ, CSV or JSON file."""
 
 from __future__ import annotations
 
@@ -23,7 +23,17 @@ Arrays = dict[str, Array]
 
 
 def format_outputs(outputs: Iterable[bytes], ending: str) -> Iterator[bytes]:
-    """The file of this ending, with one shard in memory. Raises MeshError "cannot-join"."""
+    """Concatenate the shards' arrays along their first axis, and yield the file in chunks.
+
+    Only one shard is held in memory at a time.
+
+    Args:
+        outputs: The output of each shard, as the bytes of an .npz file.
+        ending: File extension that selects the format: ".csv", ".json", or anything else for NPZ.
+
+    Raises:
+        MeshError: "cannot-join" if an output is not an .npz file or the arrays do not fit together.
+    """
     if ending == ".csv":
         yield from _csv(_shards(outputs))
         return
@@ -33,14 +43,17 @@ def format_outputs(outputs: Iterable[bytes], ending: str) -> Iterator[bytes]:
 
 
 def _shards(outputs: Iterable[bytes]) -> Iterator[Arrays]:
-    """The arrays of each, a scalar as one row; the names of columns from the first alone."""
+    """Decode each shard's output, checking that all shards have the same arrays and row shapes.
+
+    A scalar becomes an array of one row. Arrays of column names are kept only for the first shard.
+    """
     first = None
     for output in outputs:
         try:
             with np.load(io.BytesIO(output), allow_pickle=False) as archive:
                 shard = {name: np.atleast_1d(archive[name]) for name in archive.files}
         except (ValueError, OSError, zipfile.BadZipFile) as error:
-            raise _cannot_join(f"an output is no .npz file: {error}") from None
+            raise _cannot_join(f"a shard's output is not an .npz file: {error}") from None
         shapes = {name: array.shape[1:] for name, array in shard.items()}
         if first not in (None, shapes):
             raise _cannot_join(f"the shards have different arrays: rows of {first} and {shapes}")
@@ -49,6 +62,7 @@ def _shards(outputs: Iterable[bytes]) -> Iterator[Arrays]:
 
 
 def _without_columns(shard: Arrays) -> Arrays:
+    """Return a shard's arrays, leaving out those that only hold column names."""
     names = [name + COLUMNS for name in shard]
     return {name: array for name, array in shard.items() if name not in names}
 
@@ -58,7 +72,7 @@ def _cannot_join(reason: str) -> MeshError:
 
 
 def _spooled(shards: Iterable[Arrays], folder: Path) -> dict[str, list[Path]]:
-    """Of each array, a file for each shard."""
+    """Save each array of each shard to a file in `folder`, and return the paths by array name."""
     pieces: dict[str, list[Path]] = {}
     for number, shard in enumerate(shards):
         for index, (name, array) in enumerate(shard.items()):
@@ -68,10 +82,12 @@ def _spooled(shards: Iterable[Arrays], folder: Path) -> dict[str, list[Path]]:
 
 
 def _npz(pieces: dict[str, list[Path]], target: Path) -> Iterator[bytes]:
+    """Concatenate the spooled arrays into the .npz file `target`, and return its chunks."""
     with zipfile.ZipFile(target, "w") as archive:
         for name, paths in pieces.items():
             forms = [(a.dtype, a.shape) for a in (arrays.read(p, mapped=True)[""] for p in paths)]
-            dtype = np.result_type(*dict.fromkeys(dtype for dtype, _ in forms))  # the widest text
+            # String arrays differ in width from shard to shard, so use the widest type.
+            dtype = np.result_type(*dict.fromkeys(dtype for dtype, _ in forms))
             shape = (sum(shape[0] for _, shape in forms), *forms[0][1][1:])
             header = {"descr": dtype.str, "fortran_order": False, "shape": shape}
             with archive.open(f"{name}.npy", "w", force_zip64=True) as file:
@@ -82,7 +98,7 @@ def _npz(pieces: dict[str, list[Path]], target: Path) -> Iterator[bytes]:
 
 
 def _json(pieces: dict[str, list[Path]]) -> Iterator[bytes]:
-    """An object of nested lists. JSON has no NaN or infinity: they are null."""
+    """Yield a JSON object with one nested list per array. NaN and infinity become null."""
     yield b"{"
     for index, (name, paths) in enumerate(pieces.items()):
         yield b"," * bool(index) + msgspec.json.encode(name) + b":["
@@ -94,12 +110,12 @@ def _json(pieces: dict[str, list[Path]]) -> Iterator[bytes]:
 
 
 def _csv(shards: Iterable[Arrays]) -> Iterator[bytes]:
-    """A line for each row, a column for each of its values."""
+    """Yield a CSV table with one line per array row and one column per value in that row."""
     for number, shard in enumerate(shards):
         tables = _without_columns(shard)
         rows = {name: len(array) for name, array in tables.items()}
         if len(set(rows.values())) > 1:
-            message = f"arrays with other numbers of rows make no table ({rows}); use .npz or .json"
+            message = f"CSV needs arrays with equal numbers of rows, not {rows}; use .npz or .json"
             raise MeshError("cannot-join", message)
         text = io.StringIO()
         writer = csv.writer(text)
@@ -111,6 +127,7 @@ def _csv(shards: Iterable[Arrays]) -> Iterator[bytes]:
 
 
 def _heads(name: str, shard: Arrays) -> list[str]:
+    """Return an array's CSV column headings, from its column names or else its indices."""
     if name + COLUMNS in shard:
         return [f"{name}.{column}" for column in shard[name + COLUMNS]]
     return [".".join(map(str, (name, *index))) for index in np.ndindex(shard[name].shape[1:])]

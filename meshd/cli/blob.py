@@ -1,7 +1,7 @@
-"""The `meshd blob` commands: files in the daemon's store, each named by the hash of its bytes.
+"""The `meshd blob` commands, for files that the daemon stores under their content hash (CID).
 
-`blob get --from NODE` shows progress while the daemon fetches a blob from another node. A fetch
-that is interrupted continues from the bytes that the store has.
+`blob get --from NODE` shows progress while the daemon fetches a blob from another node. An
+interrupted fetch resumes from the bytes that are already in the store.
 """
 
 from __future__ import annotations
@@ -31,19 +31,27 @@ from protocols.manifest import MANIFEST_HEAD, FilePart, parts_in
 
 Cid = Annotated[
     str,
-    typer.Argument(metavar="CID", help="A blob's name: bafkrei...", autocompletion=complete_blob),
+    typer.Argument(
+        metavar="CID",
+        help="Content identifier of the blob (bafkrei...), as printed by `meshd blob put`.",
+        autocompletion=complete_blob,
+    ),
 ]
 
 
 def put(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="A file; - for stdin.")],
+    file: Annotated[
+        Path, typer.Argument(metavar="FILE", help="File to store, or - to read from stdin.")
+    ],
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Put a file into the daemon's store, and print the CID that jobs and `get` name it by.
+    """Store a file in the daemon and print its CID.
 
-    The store keeps it for 10 minutes and while a job needs it; then it may be deleted for space.
-    A file over 1 GiB is stored as parts under one CID; the same command continues a broken upload.
+    The CID (content identifier) is a hash by which jobs and `meshd blob get` refer to the file. The
+    file is kept for 10 minutes and for as long as a job needs it; after that it may be deleted to
+    free space. A file over 1 GiB is stored in parts under one CID. Run the same command again to
+    resume an interrupted upload.
 
     Example: meshd blob put image.npy
     """
@@ -53,7 +61,8 @@ def put(
         is_large = content.size >= ASKED_FIRST_BYTES
         if is_large and content.size > (most := client.get("/v1/status")["blob_bytes_max"]):
             raise blob_too_large(most)
-        # `get` would take such a file for the parts that it lists, unless it is a part itself.
+        # `get` would mistake a file that starts like a manifest for a list of parts, so such a
+        # file is wrapped in a real manifest.
         is_manifest = bytes(content.between(0, len(MANIFEST_HEAD))) == MANIFEST_HEAD
         with working(f"hashing {file}"):
             cid = blobs.add_in_parts(content) if is_manifest else blobs.add(content)
@@ -70,7 +79,11 @@ def put(
 
 @contextmanager
 def _content(path: Path) -> Iterator[Content]:
-    """A pipe goes through a temporary file. Raises InputError "unreadable-file"."""
+    """Yield the contents of a file, or of stdin for "-". A pipe is copied to a temporary file.
+
+    Raises:
+        InputError: "unreadable-file" if the file cannot be read.
+    """
     is_stdin = str(path) == "-"
     path = path.expanduser()
     if not is_stdin and path.is_file() and path.stat().st_size:
@@ -93,27 +106,29 @@ def get(
         typer.Option(
             "--from",
             metavar="NODE",
-            help="Fetch it from this node into the store.",
+            help="Name or id of a node from which the daemon first fetches the blob.",
             autocompletion=complete_node,
         ),
     ] = None,
     output: Annotated[
-        Path | None, typer.Option("-o", "--output", help="The file to write [stdout].")
+        Path | None,
+        typer.Option("-o", "--output", help="File to write the blob to. Default: stdout."),
     ] = None,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Read a blob from the daemon's store, and check it against its CID.
+    """Download a blob and verify it against its CID.
 
-    With --from the daemon fetches it first, over any number of hops; without -o it then stays in
-    the store. If this command or a daemon is interrupted, the same command continues the fetch.
+    The blob is read from the daemon's store. With --from, the daemon first fetches it from that
+    node, over any number of hops; on a terminal and without -o, the blob is then only left in the
+    store. If this command or a daemon is interrupted, run the same command again to resume.
 
     Example: meshd blob get bafkrei... --from gateway -o image.npy
     """
     cids.check(cid, InputError)
     screen = json or sys.stdout.isatty()
     if output is None and source is None and screen:
-        raise InputError("usage", "a blob is binary data: name a file for it with -o FILE")
+        raise InputError("usage", "a blob is binary data; write it to a file with -o FILE")
     with TransferProgress(quiet=json) as progress:
         download = BlobDownload(Client(home), source, progress)
         chunks = download.chunks(cid, output, read=output is not None or not screen)
@@ -132,14 +147,17 @@ def get(
 
 
 def _parts(client: Client, cid: str) -> list[FilePart]:
-    """Those of a large file; none of a plain blob."""
+    """Return the parts that a large file's manifest lists, or [] if the blob is no manifest."""
     with closing(client.blob_chunks(cid)) as chunks:
         head = next(chunks, b"")
     return parts_in(head) if cids.cid_of(head) == cid else []
 
 
 class BlobDownload:
-    """A blob, or the parts of a large file in turn; with a source the daemon fetches each first."""
+    """A download of one blob, or of all parts of a large file in order, with progress reports.
+
+    If `source` names a node, the daemon fetches each blob from that node before it is read.
+    """
 
     def __init__(self, client: Client, source: str | None, progress: TransferProgress) -> None:
         self._client = client
@@ -150,12 +168,22 @@ class BlobDownload:
 
     @property
     def facts(self) -> dict[str, Any]:
+        """Statistics for `--json`: the size and, for a fetch, its source, resumed bytes
+        and time.
+        """
         seconds = round(time.monotonic() - self._began, 3)
         fetched = {"from": self._source, "resumed_bytes": self._resumed, "seconds": seconds}
         return {"bytes": self._done, **(fetched if self._source else {})}
 
     def chunks(self, cid: str, target: Path | None, *, read: bool) -> Iterator[bytes]:
-        """Without `read` it yields nothing, and the file stays in the store."""
+        """Yield the contents of a blob or multipart file in chunks.
+
+        Args:
+            cid: The blob, or the manifest of a multipart file.
+            target: The file that the caller will write, or None. Its disk is checked for free space
+                before a multipart file is downloaded.
+            read: If false, only fetch the data into the daemon's store and yield nothing.
+        """
         with self._fetched(cid):
             parts = _parts(self._client, cid)
             if not parts:
@@ -182,7 +210,7 @@ class BlobDownload:
 
     @contextmanager
     def _fetched(self, cid: str) -> Iterator[None]:
-        """Have the daemon fetch a blob, and keep it at least until this context ends."""
+        """Make the daemon fetch a blob from the source and keep it until the context exits."""
         if self._source is None:
             yield
             return
@@ -212,28 +240,36 @@ class BlobDownload:
 
 
 def _failure(cid: str, source: str, code: str) -> MeshError:
+    """Return the error to report for a fetch that ended with `code` ("" if the daemon died)."""
     match code:
         case "blob-missing":
             return NotFound(code, f"{source} does not have {cid}")
         case "hash-mismatch" | "size-changed" | "piece-length":
-            message = f"the bytes that {source} sends are not {cid}; none of them were kept"
+            message = f"the data from {source} does not match {cid} and was discarded"
             return MeshError(code, message)
         case "store-full" | "blob-too-large":
             message = f"{cid} does not fit into the daemon's store: see --blobs-max-mb of meshd up"
             return MeshError(code, message)
         case "":
-            message = "the daemon ended; start it, and the same command continues the fetch"
+            message = "the daemon stopped; start it, and the same command continues the fetch"
             return MeshError("daemon-gone", message)
     return MeshError(code, f"{cid} was not fetched; the same command continues the fetch")
 
 
 def keep(
     cid: Cid,
-    drop: Annotated[bool, typer.Option("--drop", help="Allow it to be deleted again.")] = False,
+    drop: Annotated[
+        bool,
+        typer.Option(
+            "--drop", help="Unpin the blob, so that it can be deleted again when space is needed."
+        ),
+    ] = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Keep a blob in the daemon's store, also after a restart, until it is dropped.
+    """Pin a blob so that the daemon never deletes it.
+
+    The pin survives restarts, and lasts until you remove it with --drop.
 
     Example: meshd blob keep bafkrei...
     """

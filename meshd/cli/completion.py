@@ -1,6 +1,7 @@
-"""Shell completion: the script for a shell, and the names that the daemon knows.
+"""Shell completion: prints the completion script and looks up names in the running daemon.
 
-Names come from other nodes, and shells run or insert what they are offered: only plain words are.
+The names come from other nodes, and a shell may execute or insert whatever it is offered. Only
+plain words without shell metacharacters are therefore offered.
 """
 
 from __future__ import annotations
@@ -18,20 +19,22 @@ from meshd.names import fold
 from protocols.errors import MeshError
 
 ANSWER_S = 2.0
-"""A person waits at the Tab key."""
+"""Timeout for the daemon's response, in seconds. It is short because the user is waiting."""
 
 _PLAIN = re.compile(r"\w[\w.+-]*")
+"""Pattern for names that are safe to offer to a shell without quoting."""
 
 Shell = Annotated[
-    Literal["bash", "zsh", "fish"], typer.Argument(metavar="SHELL", help="bash, zsh or fish.")
+    Literal["bash", "zsh", "fish"],
+    typer.Argument(metavar="SHELL", help="Shell to print the script for: bash, zsh or fish."),
 ]
 
 
 def completion(shell: Shell) -> None:
-    """Print the script that completes commands in a shell.
+    """Print the tab completion script for a shell.
 
-    It completes options too, and the nodes, jobs, services and blobs that the daemon knows. For
-    ~/.bashrc: eval "$(meshd completion bash)"
+    The script completes commands and options, and the nodes, jobs, services, models and blobs that
+    the daemon knows. To enable it in bash, add this to ~/.bashrc: eval "$(meshd completion bash)"
 
     Example: meshd completion fish | source
     """
@@ -40,7 +43,11 @@ def completion(shell: Shell) -> None:
 
 
 def complete_node(context: typer.Context) -> list[str]:
-    """`New York` is offered as `New-York`: the daemon compares names by their words."""
+    """Return the names of the known nodes as single shell words.
+
+    "New York" is offered as "New-York", which the daemon accepts because it compares names word by
+    word.
+    """
     names = ("-".join(name.split()) for name in _column(context, "/v1/nodes", "name"))
     return _plain([name if _PLAIN.fullmatch(name) else fold(name) for name in names])
 
@@ -62,7 +69,7 @@ def complete_blob(context: typer.Context) -> list[str]:
 
 
 def _column(context: typer.Context, path: str, key: str) -> list[str]:
-    """Of a list of the daemon that the command would ask; empty where none answers."""
+    """Return the `key` field of each row at an API path, or [] if the daemon does not respond."""
     home = context.params.get("home")
     try:
         return [row[key] for row in Client(Path(home) if home else None, ANSWER_S).get(path)]
@@ -71,4 +78,5 @@ def _column(context: typer.Context, path: str, key: str) -> list[str]:
 
 
 def _plain(names: list[str]) -> list[str]:
+    """Return the names that are safe to offer to a shell, sorted and without duplicates."""
     return sorted({name for name in names if _PLAIN.fullmatch(name)})

@@ -1,4 +1,7 @@
-"""`meshd config`, and what `meshd up` remembers: edits `config.toml`, whose comments stay."""
+"""The `meshd config` commands, and the saving of `meshd up` flags for the next start.
+
+Both edit `config.toml` in the daemon's home folder and preserve the comments in it.
+"""
 
 from __future__ import annotations
 
@@ -32,10 +35,11 @@ from meshd.intake.functions import is_function_name
 from meshd.intake.places import is_station_file, split_places
 from protocols.errors import InputError, MeshError
 
-ONE_START = ("record", "epoch", "speed", "upsets")
-"""Flags of experiments, which `meshd up` does not remember."""
+NOT_REMEMBERED = ("record", "epoch", "speed", "upsets")
+"""Flags for experiments, which apply to one start only and are not saved by `meshd up`."""
 
 PATHS = ("catalog", "trust", "certificate", "record")
+"""Settings whose values are file paths, which are made absolute before they are saved."""
 
 
 def _complete_key() -> list[str]:
@@ -43,7 +47,9 @@ def _complete_key() -> list[str]:
 
 
 def show(home: Home = None, json: Json = False) -> None:
-    """Show each setting of the next start, and where it comes from.
+    """Show each setting's value and where it comes from.
+
+    These are the values that the daemon will use at its next start.
 
     Example: meshd config show
     """
@@ -60,13 +66,25 @@ def show(home: Home = None, json: Json = False) -> None:
 
 def set_(
     key: Annotated[
-        str, typer.Argument(metavar="KEY", help="A setting.", autocompletion=_complete_key)
+        str,
+        typer.Argument(
+            metavar="KEY",
+            help="Name of the setting, as listed by `meshd config show`.",
+            autocompletion=_complete_key,
+        ),
     ],
-    values: Annotated[list[str], typer.Argument(metavar="VALUE", help="Several for a list.")],
+    values: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="VALUE", help="New value. Give several values if the setting is a list."
+        ),
+    ],
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Write a setting to config.toml, for the next start.
+    """Write a setting to config.toml.
+
+    The change takes effect at the daemon's next start.
 
     Example: meshd config set slots 4
     """
@@ -74,7 +92,7 @@ def set_(
     key = key.replace("-", "_")
     check_key(key, "the command line")
     if key not in LISTS and len(values) > 1:
-        raise InputError("bad-config", f"{key} takes one value; quote one that has blanks")
+        raise InputError("bad-config", f"{key} takes one value; put it in quotes if it has spaces")
     if key == "stations":
         values = split_places(values)
     config = load_config(folder, {key: values if key in LISTS else values[0]})
@@ -83,7 +101,7 @@ def set_(
 
 
 def _check_value(key: str, values: list[str]) -> None:
-    """Raise now what only the next start would, perhaps that of a unit at night."""
+    """Validate a setting now, so that a mistake does not break a later unattended start."""
     from meshd.adapters.clock import parse_epoch
 
     for value in filter(None, values):
@@ -91,7 +109,7 @@ def _check_value(key: str, values: list[str]) -> None:
             case "epoch":
                 parse_epoch(value)
             case "constellation":
-                from meshd.sky.sources import sky_from_constellation  # with numpy
+                from meshd.sky.sources import sky_from_constellation  # imports NumPy
 
                 sky_from_constellation(value)
             case "stations":
@@ -106,12 +124,17 @@ def _check_value(key: str, values: list[str]) -> None:
 
 def unset(
     keys: Annotated[
-        list[str], typer.Argument(metavar="KEY", help="Settings.", autocompletion=_complete_key)
+        list[str],
+        typer.Argument(
+            metavar="KEY",
+            help="Names of the settings to remove, as listed by `meshd config show`.",
+            autocompletion=_complete_key,
+        ),
     ],
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Remove settings from config.toml: their defaults hold again.
+    """Remove settings from config.toml, restoring their defaults.
 
     Example: meshd config unset constellation city
     """
@@ -119,17 +142,20 @@ def unset(
     written = read_settings(folder)
     keys = [key if key in written else key.replace("-", "_") for key in keys]
     for key in keys:
-        if key not in written:  # a misspelt one in the file can be removed too
+        if key not in written:  # A misspelt key in the file must be removable too.
             check_key(key, "the command line")
     _change(folder, dict.fromkeys(keys), json)
     try:
         load_config(folder, {})
     except MeshError as error:
-        print_warning(f"no daemon starts with what is left: {error.message}")
+        print_warning(f"the daemon cannot start with the remaining settings: {error.message}")
 
 
 def describe_remembered(home: Path, config: Config, flags: Mapping[str, Any]) -> list[str]:
-    """What a start takes from config.toml, the permission to run commands first."""
+    """Return status lines that list the settings that this start takes from config.toml.
+
+    The permission to run arbitrary commands is listed first, on a line of its own.
+    """
     keys = [key for key, source in sources_of(home, flags).items() if source == FILE]
     lines = []
     if config.allow_command and "allow_command" in keys:
@@ -144,8 +170,8 @@ def describe_remembered(home: Path, config: Config, flags: Mapping[str, Any]) ->
 
 
 def remember(home: Path, config: Config, flags: Mapping[str, Any]) -> None:
-    """Write the flags of a start that has succeeded. A file that is read-only gives a warning."""
-    keys = [key for key, value in flags.items() if value is not None and key not in ONE_START]
+    """Save the flags of a successful `meshd up` to config.toml, or warn if that fails."""
+    keys = [key for key, value in flags.items() if value is not None and key not in NOT_REMEMBERED]
     try:
         _write(home, _changes(config, keys))
     except MeshError as error:
@@ -153,13 +179,13 @@ def remember(home: Path, config: Config, flags: Mapping[str, Any]) -> None:
 
 
 def _changes(config: Config, keys: list[str]) -> dict[str, Any]:
-    """The values of these keys for the file, and None for the keys that they replace."""
+    """Return the values to save for `keys`, and None for mutually exclusive keys to remove."""
     changes: dict[str, Any] = {}
     for key in keys:
         value = getattr(config, key)
-        if key in PATHS and value:  # the next start may be in another folder
+        if key in PATHS and value:  # The next start may have another working directory.
             value = tuple(map(_absolute, value)) if key in LISTS else _absolute(value)
-        if key == "listen":  # as multiaddrs, which release 0.1.0 reads too
+        if key == "listen":  # Store multiaddrs, which release 0.1.0 can also read.
             value = [split_address(address)[1] for address in value]
         if key == "stations":
             value = [_absolute(each) if is_station_file(each) else each for each in value]
@@ -180,35 +206,44 @@ def _absolute(path: str) -> str:
 
 
 def _absolute_rule(rule: str) -> str:
+    """Return a KEY=VALUE link rule with an absolute path if its value is FILE.py:FUNCTION."""
     name, _, value = rule.partition("=")
     return f"{name}={_absolute(value.strip())}" if is_function_name(value) else rule
 
 
 def _change(home: Path, changes: dict[str, Any], json: bool) -> None:
+    """Apply changes to config.toml, report them, and warn of overriding environment variables."""
     changed = _write(home, changes)
     if json:
         print_json(changed)
     for key, value in changed.items():
         print_status(f"{key} is unset" if value is None else f"{key} = {_text(value)}")
-    print_status(f"{home / FILE} {'counts from the next start' if changed else 'is unchanged'}")
+    outcome = "takes effect at the next start" if changed else "is unchanged"
+    print_status(f"{home / FILE} {outcome}")
     for variable in (PREFIX + key.upper() for key in changes):
         if variable in os.environ:
-            print_warning(f"{variable} is set, and comes before the file")
+            print_warning(f"{variable} is set and overrides the value in the file")
 
 
 def _write(home: Path, changes: Mapping[str, Any]) -> dict[str, Any]:
-    """None removes a key. Returns what differed. Raises MeshError "unwritable-file"."""
+    """Update config.toml atomically and return the entries that actually changed.
+
+    A value of None removes its key.
+
+    Raises:
+        MeshError: "unwritable-file" if the file cannot be written.
+    """
     before = read_settings(home)
     path = (home / FILE).resolve()
     changed = {key: value for key, value in changes.items() if before.get(key) != value}
     if not changed:
         return {}
-    import tomlkit  # 20 ms
+    import tomlkit  # takes 20 ms to import
 
     try:
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
         path.touch(mode=0o600)
-        os.close(os.open(path, os.O_WRONLY))  # fails where it is read-only
+        os.close(os.open(path, os.O_WRONLY))  # Fail now if the file is read-only.
         document = tomlkit.loads(read_user_settings(path))
         mode = stat.S_IMODE(path.stat().st_mode)
     except OSError as error:

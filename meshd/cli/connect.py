@@ -1,5 +1,6 @@
-"""The commands that make links by hand and measure them: connect, disconnect, ping and trace; and
-`meshd bootstrap`, the addresses that a daemon dials while it has no link.
+"""Commands that create and measure links: connect, disconnect, ping, trace and bootstrap.
+
+`meshd bootstrap` manages the addresses that a daemon dials whenever it has no link.
 """
 
 from __future__ import annotations
@@ -17,18 +18,28 @@ from protocols.errors import MeshError
 
 NodeName = Annotated[
     str,
-    typer.Argument(metavar="NODE", help="A node's name, site or id.", autocompletion=complete_node),
+    typer.Argument(
+        metavar="NODE",
+        help="Name or id of a node, or the satellite or city at which it runs.",
+        autocompletion=complete_node,
+    ),
 ]
 
 
 def connect(
     address: Annotated[
-        str, typer.Argument(metavar="ADDRESS", help="As `meshd id` prints it on the other node.")
+        str,
+        typer.Argument(
+            metavar="ADDRESS",
+            help="Address of the other node, as printed by `meshd id --address` on that node.",
+        ),
     ],
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Link to another node, and keep the link up.
+    """Open a persistent link to another node.
+
+    This is a standing link: the daemon redials it whenever it is lost, also after a restart.
 
     Example: meshd connect /ip4/127.0.0.1/tcp/4001/p2p/12D3KooW...
     """
@@ -44,7 +55,7 @@ def connect(
 
 
 def disconnect(node: NodeName, home: Home = None, json: Json = False) -> None:
-    """End a link that `connect` made.
+    """Close a link that was opened with `meshd connect`.
 
     Example: meshd disconnect bob
     """
@@ -64,22 +75,25 @@ def disconnect(node: NodeName, home: Home = None, json: Json = False) -> None:
 def ping(
     node: NodeName,
     count: Annotated[
-        int, typer.Option("--count", "-c", min=1, max=100, help="Number of round trips.")
+        int, typer.Option("--count", "-c", min=1, max=100, help="Number of pings to send.")
     ] = 3,
     interval: Annotated[
-        float, typer.Option("--interval", "-i", min=0.0, max=60.0, help="Seconds between them.")
+        float,
+        typer.Option("--interval", "-i", min=0.0, max=60.0, help="Seconds to wait between pings."),
     ] = 1.0,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Measure round trips to a node, each beside its prediction.
+    """Measure the round-trip time to a node.
+
+    Each measurement is shown next to the predicted time and the path.
 
     Example: meshd ping bob --count 5
     """
     client = Client(home)
     rows: list[dict[str, Any]] = []
     answer: dict[str, Any] = {}
-    for number in range(count):  # one request each, so that each is printed as it comes
+    for number in range(count):  # One request per ping, so that each result prints at once.
         if number:
             time.sleep(interval)
         answer = client.post("/v1/ping", node=node)
@@ -111,9 +125,9 @@ def _ping_line(name: str, row: dict[str, Any]) -> str:
 
 
 def trace(node: NodeName, home: Home = None, json: Json = False) -> None:
-    """Measure one round trip, hop by hop.
+    """Show the delay of each hop to a node, like traceroute.
 
-    The hops are those of the answer, on its way back.
+    One ping is sent. The measured hops are those of the reply on its way back.
 
     Example: meshd trace bob
     """
@@ -151,15 +165,19 @@ def trace(node: NodeName, home: Home = None, json: Json = False) -> None:
 
 def add(
     address: Annotated[
-        str, typer.Argument(metavar="ADDRESS", help="A node's address, with /p2p/ID.")
+        str,
+        typer.Argument(
+            metavar="ADDRESS",
+            help="Address of the node including /p2p/ID, as printed by `meshd id --address`.",
+        ),
     ],
     home: Home = None,
     json: Json = False,
 ) -> None:
     """Add a node that the daemon dials whenever it has no link.
 
-    It is kept over restarts. One is enough: gossip brings the addresses of all others, and planned
-    links replace this one.
+    The address is kept across restarts. One bootstrap node is enough: the daemon learns the
+    addresses of all other nodes by gossip, and planned links then replace the bootstrap link.
 
     Example: meshd bootstrap add /ip4/192.0.2.7/tcp/4001/p2p/12D3KooW...
     """
@@ -174,7 +192,9 @@ def rm(
     node: Annotated[
         str,
         typer.Argument(
-            metavar="NODE", help="A node's id, name or address.", autocompletion=complete_node
+            metavar="NODE",
+            help="Id, name or address of the bootstrap node to remove.",
+            autocompletion=complete_node,
         ),
     ],
     home: Home = None,

@@ -1,4 +1,4 @@
-"""`meshd dashboard`: the page of a daemon, in a browser."""
+"""The `meshd dashboard` command, which opens a daemon's web dashboard in a browser."""
 
 from __future__ import annotations
 
@@ -19,12 +19,18 @@ if TYPE_CHECKING:
     from meshd.api.schema import DashboardAnswer
 
 BROWSER_S = 3.0
-"""Some browsers return only when they are closed."""
+"""Seconds to wait for the browser launcher, since some block until the browser is closed."""
 
-NoOpen = Annotated[bool, typer.Option("--no-open", help="Print the address alone.")]
+NoOpen = Annotated[bool, typer.Option("--no-open", help="Print the URL without opening a browser.")]
 Port = Annotated[
     int | None,
-    typer.Option("--port", min=0, max=65_535, help="On 127.0.0.1 [7327, or a free one]."),
+    typer.Option(
+        "--port",
+        min=0,
+        max=65_535,
+        help="Port to serve the page on, at 127.0.0.1. Default: 7327, or a free port if that is "
+        "taken.",
+    ),
 ]
 
 
@@ -32,16 +38,26 @@ def dashboard(
     no_open: NoOpen = False,
     port: Port = None,
     read_only: Annotated[
-        bool, typer.Option("--read-only", help="With a token that sees, and changes nothing.")
+        bool,
+        typer.Option(
+            "--read-only",
+            help="Use an access token that can view the mesh but cannot change anything.",
+        ),
     ] = False,
-    close: Annotated[bool, typer.Option("--close", help="End the page and its tokens.")] = False,
+    close: Annotated[
+        bool,
+        typer.Option(
+            "--close", help="Stop serving the dashboard and invalidate its access tokens."
+        ),
+    ] = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """See the mesh in a browser: globe, routes, jobs, and why.
+    """Open the web dashboard in a browser.
 
-    The daemon serves the page on loopback until it stops. With MESHD_DAEMON this command does,
-    until Ctrl-C.
+    The dashboard shows a globe with the mesh, its routes and jobs, and the reasons for its
+    decisions. The daemon serves it on localhost until the daemon stops. If MESHD_DAEMON names a
+    remote daemon, this command serves the dashboard itself until Ctrl-C.
 
     Example: meshd dashboard
     """
@@ -50,16 +66,17 @@ def dashboard(
     client = Client(home)
     show = partial(show_page, no_open=no_open, json=json)
     if close and client.remote:
-        raise InputError("usage", "Ctrl-C ends the page of a daemon on another machine")
+        message = "--close is for a local daemon; stop the dashboard of a remote one with Ctrl-C"
+        raise InputError("usage", message)
     try:
         if close:
             client.post("/v1/dashboard/close")
         elif client.remote:
-            from meshd.dashboard.proxy import may_manage, proxy_app  # trio: 0.2 s
+            from meshd.dashboard.proxy import may_manage, proxy_app  # imports trio (0.2 s)
             from meshd.dashboard.server import serve_page
 
             client.get("/v1/scene")
-            print_status(f"the page of {client.remote} is served until Ctrl-C")
+            print_status(f"serving the dashboard of {client.remote} until Ctrl-C")
             serve_page(proxy_app(client), port, read_only or not may_manage(client), show)
         else:
             show(DashboardAnswer(**client.post("/v1/dashboard", port=port, read_only=read_only)))
@@ -70,6 +87,7 @@ def dashboard(
 
 
 def show_page(page: DashboardAnswer, *, no_open: bool = False, json: bool = False) -> None:
+    """Print the URL of a page and, unless `no_open` is set, open it in a browser."""
     if json:
         print_json({"address": page.address})
     else:
@@ -79,6 +97,10 @@ def show_page(page: DashboardAnswer, *, no_open: bool = False, json: bool = Fals
 
 
 def open_browser(page: DashboardAnswer) -> threading.Thread:
+    """Open a page in a browser from a background thread, and return that thread.
+
+    If no browser is available, the thread prints how to reach the page through an SSH tunnel.
+    """
     import webbrowser
 
     def launch() -> None:
@@ -87,7 +109,8 @@ def open_browser(page: DashboardAnswer) -> threading.Thread:
             place = page.address.split("/")[2]
             tunnel = f"ssh -L {place.partition(':')[2]}:{place} THIS_MACHINE"
             print_status(
-                f"no browser here: open the address yourself, from elsewhere after {tunnel}"
+                "no browser here: open the address yourself; "
+                f"from another machine, first run {tunnel}"
             )
 
     thread = threading.Thread(target=launch, daemon=True)

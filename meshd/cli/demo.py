@@ -1,6 +1,6 @@
-"""`meshd demo`, which `make run` starts, and the jobs of `meshd example`.
+"""The `meshd demo` command, which `make run` starts, and the `meshd example` commands.
 
-The demonstrations themselves are in `meshd/demo`; here their facts are printed and checked.
+The demos themselves are in `meshd/demo`. This module prints and checks their results.
 """
 
 from __future__ import annotations
@@ -37,21 +37,47 @@ if TYPE_CHECKING:
     from meshd.demo.measurements import PlaceFacts
 
 
-Keep = Annotated[bool, typer.Option("--keep", help="Leave the mesh running until Ctrl-C.")]
-Open = Annotated[bool, typer.Option("--open", help="As --keep, with the dashboard.")]
-Homes = Annotated[Path | None, typer.Option("--homes", help="Folder for the 72 homes [a new one].")]
+Keep = Annotated[
+    bool, typer.Option("--keep", help="Keep the mesh running after the demo, until Ctrl-C.")
+]
+Open = Annotated[
+    bool, typer.Option("--open", help="Open the dashboard in a browser. Implies --keep.")
+]
+Homes = Annotated[
+    Path | None,
+    typer.Option(
+        "--homes",
+        help="Folder in which to create the home folders of the 72 daemons. Default: a new folder.",
+    ),
+]
 Record = Annotated[
     Path | None,
-    typer.Option("--record", help="Folder for a recording of each daemon, for meshsim replay."),
+    typer.Option(
+        "--record", help="Record each daemon's events in this folder, for `meshsim replay`."
+    ),
 ]
 Region = Annotated[
-    str, typer.Option("--region", help="Instead: run a service over this city for a minute.")
+    str,
+    typer.Option(
+        "--region",
+        help="Run the service demo instead: a service stays over this city for one minute.",
+    ),
 ]
 Serve = Annotated[
-    str, typer.Option("--serve", help="Instead: classify a stream of frames over this city.")
+    str,
+    typer.Option(
+        "--serve",
+        help="Run the model serving demo instead: satellites over this city classify a stream of "
+        "images.",
+    ),
 ]
 Chat = Annotated[
-    str, typer.Option("--chat", help="Instead: cut this language model over three satellites.")
+    str,
+    typer.Option(
+        "--chat",
+        help="Run the chat demo instead: this language model (a folder or a Hugging Face name) "
+        "is split across three satellites.",
+    ),
 ]
 
 
@@ -65,18 +91,23 @@ def demo(
     serve: Serve = "",
     chat: Chat = "",
 ) -> None:
-    """Run 72 daemons, and a job that loses a satellite.
+    """Run a demo mesh of 72 daemons on this machine.
 
-    They are 66 satellites like Iridium's, and six cities. It takes about 15 s. With --region a
-    service moves from satellite to satellite instead, for a minute in which time runs 60 times as
-    fast; with --serve a model does. With --chat a satellite is killed in the middle of an answer.
+    The demo starts 66 satellites in Iridium-like orbits and six ground stations, submits a job, and
+    kills a satellite while the job runs. It takes about 15 seconds.
+
+    Three other demos are available. With --region, a service moves from satellite to satellite for
+    one minute, with time running 60 times as fast. With --serve, a served model does the same. With
+    --chat, a satellite is killed while a language model is generating a response.
 
     Example: meshd demo --json | jq .route
     """
     if open_ and region:
-        raise InputError("usage", "--open shows the 72 daemons: leave out --region")
+        raise InputError("usage", "--open cannot be combined with --region")
     if (serve or chat) and sum(map(bool, (serve, chat, region, keep, open_, homes, record))) > 1:
-        raise InputError("usage", "--serve and --chat each go alone, or with --json")
+        raise InputError(
+            "usage", "--serve and --chat cannot be combined with any option but --json"
+        )
     started = time.monotonic()
     keep = keep or open_
 
@@ -98,7 +129,10 @@ def demo(
 
 
 def _prepare_kernels(report: Callable[[str], None]) -> None:
-    """Before the mission clock runs: all daemons share one loop, which would stand still."""
+    """Compile and load the routing kernels before the mission clock starts.
+
+    All daemons of the demo share one event loop, which compiling would otherwise block.
+    """
     report("loading the router and libp2p")
     from meshd.adapters.compiler import compile_kernels
     from meshd.routing.warm_up import load_compiled
@@ -115,7 +149,8 @@ def _run_constellation(
     homes: Path | None,
     record: Path | None,
 ) -> int:
-    import trio  # the other commands start without it
+    """Run the default demo of 72 daemons, print its results, and return the exit code."""
+    import trio  # Imported here so that the other commands start faster.
 
     from meshd.demo.constellation import Demo, run_demo
 
@@ -154,6 +189,7 @@ def _run_constellation(
 
 
 def _run_model(city: str, model: str, report: Callable[[str], None], json: bool) -> int:
+    """Run the `--serve` demo if `city` is set, or else the `--chat` demo; return the exit code."""
     from meshd.cli.demo_models import show_chat, show_stream
 
     failures = show_stream(city, report, json) if city else show_chat(model, report, json)
@@ -181,7 +217,7 @@ def _run_region(city: str, report: Callable[[str], None], json: bool) -> None:
 
 
 def broken_promises(facts: DemoFacts) -> list[str]:
-    """The claims of the demo that this run did not show."""
+    """Return a message for each of the demo's checks that this run failed."""
     promises = {
         "a round trip was faster than light allows": facts.route.never_less_than_predicted,
         "not every shard was delivered": facts.job.completed == facts.job.shards,
@@ -192,7 +228,7 @@ def broken_promises(facts: DemoFacts) -> list[str]:
 
 
 def summary(facts: DemoFacts) -> str:
-    """The facts as a table."""
+    """Format the results of the demo as a text table."""
     route = facts.route
     job = facts.job
     energy = job.cost.energy_j
@@ -220,7 +256,7 @@ def summary(facts: DemoFacts) -> str:
 
 
 def _placement(placed: PlaceFacts | None) -> Iterator[str]:
-    """Why one shard ran where it did."""
+    """Yield the summary lines that explain why one sample shard was placed on its node."""
     if placed is not None:
         yield (
             f"  placement    shard {placed.shard} went to {placed.node} of {placed.candidates} "
@@ -231,22 +267,36 @@ def _placement(placed: PlaceFacts | None) -> Iterator[str]:
 
 # --- meshd example --------------------------------------------------------------------------------
 
+Shards = Annotated[
+    int,
+    typer.Option(
+        "--shards",
+        min=1,
+        max=1_000,
+        help="Number of shards (parallel tasks) to divide the files into.",
+    ),
+]
+Split = Annotated[
+    int,
+    typer.Option("--split", min=1, max=16, help="Split the model into this many pipeline stages."),
+]
+
 
 def magika(
-    folder: Annotated[Path, typer.Argument(metavar="DIR", help="A folder of files.")],
-    shards: Annotated[
-        int, typer.Option("--shards", min=1, max=1_000, help="Number of shards.")
-    ] = 8,
-    split: Annotated[
-        int,
-        typer.Option("--split", min=1, max=16, help="Cut the model into this number of stages."),
-    ] = 1,
+    folder: Annotated[
+        Path,
+        typer.Argument(
+            metavar="DIR", help="Folder whose files are classified, including subfolders."
+        ),
+    ],
+    shards: Shards = 8,
+    split: Split = 1,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Detect the type of every file below a folder.
+    """Detect the type of every file in a folder.
 
-    The mesh runs the model of the magika package: pip install magika
+    The job runs Google's Magika model on the mesh. Install the model first with: pip install magika
 
     Example: meshd example magika ~/Downloads --split 2
     """
@@ -281,7 +331,7 @@ def magika(
 
 
 def _submit(mesh: Mesh, model: Path, samples: Any, shards: int, split: int) -> str:
-    """Submit a job that runs the model on all samples; returns its id."""
+    """Submit a job that runs the model on all samples, and return the job's id."""
     import numpy as np
 
     from meshd.client import Job
@@ -300,7 +350,7 @@ def _submit(mesh: Mesh, model: Path, samples: Any, shards: int, split: int) -> s
 
 
 def _scores(mesh: Mesh, name: str) -> Any:
-    """The model's output for each sample, once the job has ended."""
+    """Wait for the job to finish, and return the model's scores with one row per sample."""
     import numpy as np
 
     ended = mesh.wait(name)

@@ -1,4 +1,4 @@
-"""`meshd demo --serve` and `--chat`: their facts, printed and checked."""
+"""Runs the demos of `meshd demo --serve` and `--chat`, and prints and checks their results."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from protocols.errors import InputError
 
 
 def show_stream(city: str, report: Callable[[str], None], json: bool) -> list[str]:
-    """Returns the claims that this run did not show."""
+    """Run the `--serve` demo, print its results, and return a message for each failed check."""
     facts = trio.run(stream_demo, city, report)
     if json:
         print_json(facts)
@@ -34,9 +34,9 @@ def show_stream(city: str, report: Callable[[str], None], json: bool) -> list[st
 
 
 def show_chat(model: str, report: Callable[[str], None], json: bool) -> list[str]:
-    """Returns the claims that this run did not show."""
+    """Run the `--chat` demo, print its results, and return a message for each failed check."""
     if Path(model).suffix == ".onnx":
-        raise InputError("usage", "--chat takes a language model: its folder, or its hub name")
+        raise InputError("usage", "--chat takes a language model: a folder or a Hugging Face name")
     with tempfile.TemporaryDirectory(prefix="meshd-") as scratch:
         facts = trio.run(chat_demo, package_model(model, Path(scratch), stages=3), report)
     if json:

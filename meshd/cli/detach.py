@@ -1,6 +1,7 @@
-"""`meshd up --detach`: the process forks, and the parent waits until the child's API answers.
+"""Implements `meshd up --detach`: forks the daemon and waits until its API responds.
 
-It waits as long as the child works, however slow the machine is, and shows what the child logs.
+There is no fixed startup timeout. The parent waits for as long as the child makes progress, however
+slow the machine is, and shows the child's log messages meanwhile.
 """
 
 from __future__ import annotations
@@ -23,13 +24,21 @@ from meshd.watchdog import REPORT_S, Watchdog
 from protocols.errors import MeshError
 
 STALL_S = 60.0
-"""A start is given up after so long without processor time and without a line in the log."""
+"""Seconds without CPU use or a new log line after which a starting daemon is given up."""
 
 POLL_S = 0.05
+"""Seconds between checks on a starting daemon."""
 
 
 def fork_daemon(home: Path) -> dict[str, Any] | None:
-    """None in the child, which logs to a file; in the parent the child's identity."""
+    """Fork a background process for the daemon, with its output going to the log file.
+
+    Returns:
+        None in the child. In the parent, the daemon's identity (`/v1/id`) once it has started.
+
+    Raises:
+        MeshError: "bad-home" if the log file cannot be created, or "time-out" if startup stalls.
+    """
     try:
         home.mkdir(mode=0o700, parents=True, exist_ok=True)
         output = os.open(home / LOG, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
@@ -52,7 +61,7 @@ def fork_daemon(home: Path) -> dict[str, Any] | None:
 
 
 class StartLog:
-    """The lines that are added to a log from now on."""
+    """A reader that follows the daemon's log file from its current end, like `tail -f`."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -60,7 +69,7 @@ class StartLog:
         self._offset = path.stat().st_size
 
     def relay(self) -> bool:
-        """Read new lines and print those of progress and warnings; whether there were any."""
+        """Read new log lines, print any progress and warnings, and return whether the log grew."""
         with self.path.open("rb") as file:
             file.seek(self._offset)
             text, newline, _ = file.read().rpartition(b"\n")
@@ -74,7 +83,12 @@ class StartLog:
 
 
 def await_start(client: Client, child: int, log: StartLog) -> dict[str, Any]:
-    """The identity of a child that is up. Raises MeshError "time-out", or exits as the child."""
+    """Wait until the child process answers API requests, and return its identity.
+
+    Raises:
+        MeshError: "time-out" if the child makes no progress for `STALL_S`.
+        typer.Exit: If the child exits first. Its error has been printed by then.
+    """
     watchdog = Watchdog(STALL_S, time.monotonic())
     quiet = True
     while True:
@@ -91,46 +105,47 @@ def await_start(client: Client, child: int, log: StartLog) -> dict[str, Any]:
         used_s = processor_seconds(child)
         now = time.monotonic()
         if watchdog.has_stalled((used_s, len(log.lines)), now):
-            message = f"the daemon did nothing for {STALL_S:g} s of its start; see {log.path}"
+            message = f"the daemon did nothing for {STALL_S:g} s during startup; see {log.path}"
             raise MeshError("time-out", message)
         if watchdog.is_report_due(now):
             if quiet:
-                print_status(f"waiting for the daemon to start: {used_s:g} s of processor time")
+                print_status(f"waiting for the daemon to start: {used_s:g} s of CPU time")
             quiet = True
         time.sleep(POLL_S)
 
 
 def _leave_terminal(output: int) -> None:
-    """Start a session, write to `output` alone, and close every file of the parent."""
+    """Start a new session, redirect stdout and stderr to `output`, and close inherited files."""
     os.setsid()
     os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
     os.dup2(output, 1)
     os.dup2(output, 2)
-    # Not up to the limit, which is a billion in some containers.
+    # Stop at the highest open descriptor: the descriptor limit is a billion in some containers.
     os.closerange(3, max(int(file.name) for file in Path("/dev/fd").iterdir()) + 1)
-    sys.argv = [word for word in sys.argv if word != "--json"]  # errors in the log are text
+    sys.argv = [word for word in sys.argv if word != "--json"]  # Log errors as plain text.
 
 
 def _end(child: int) -> None:
-    """With the processes that compile for it."""
+    """Terminate the child and its process group, which includes its compiler processes."""
     try:
         os.killpg(child, signal.SIGTERM)
-    except OSError:  # it has no session yet, or has ended
+    except OSError:  # The child has no process group yet, or has already exited.
         os.kill(child, signal.SIGTERM)
 
 
 def _is_error(line: str) -> bool:
+    """Return whether a log line is an error, in the form "meshd: MESSAGE [CODE]"."""
     return line.startswith("meshd: ") and line.endswith("]") and ": warning: " not in line
 
 
 def _report_failure(status: int, log: StartLog) -> int:
-    """Print the error that the daemon logged before it ended; returns the exit code."""
+    """Print the last error that the daemon logged before it exited, and return the exit code."""
     errors = list(filter(_is_error, log.lines))
     if errors:
         message, _, code = errors[-1].removeprefix("meshd: ").removesuffix("]").rpartition(" [")
     else:
         last = f" ({log.lines[-1]})" if log.lines else ""
-        message = f"the daemon ended at its start with exit code {status}{last}; see {log.path}"
+        message = f"the daemon exited during startup with code {status}{last}; see {log.path}"
         code = "not-started"
     print_error(MeshError(code, message), "--json" in sys.argv)
     return status if status > 0 else 1

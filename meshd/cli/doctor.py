@@ -1,6 +1,6 @@
-"""`meshd doctor`: checks a home, its daemon and this machine, and says what to do.
+"""The `meshd doctor` command, which checks a daemon, its home folder and the machine.
 
-Each check yields findings; `_CHECKS` is the order in which they are printed.
+Each check is a function that yields findings, with advice on how to fix any problem.
 """
 
 from __future__ import annotations
@@ -24,30 +24,42 @@ from meshd.config import load_config
 from protocols.errors import MeshError
 
 FREE_BYTES_MIN = 256 << 20
+"""Free disk space, in bytes, below which `meshd doctor` warns."""
+
 CLOCK_WARNING_S = 5.0
+"""Clock offset from the neighbours, in seconds, above which `meshd doctor` warns."""
+
 CLOCK_FAILURE_S = 60.0
-"""How far this clock may be from those of the neighbours."""
+"""Clock offset from the neighbours, in seconds, above which the clock check fails."""
 
 FILES_MIN = 1_024
-"""Descriptors: a daemon with many links needs one each, and some for its disk."""
+"""Limit on open files below which `meshd doctor` warns.
+
+A daemon needs one file descriptor for each link, and a few more for its files on disk.
+"""
 
 MILD_PROBLEMS = ("address-gone", "messages-refused", "row-set-aside", "mailbox-full")
+"""Codes of daemon problems that count as warnings. Any other problem fails the check."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result of one check. `advice` says what to do, unless the state is ok."""
+    """The result of one check by `meshd doctor`."""
 
     what: str
+    """The subject of the check, such as "disk" or "clock"."""
     state: Literal["ok", "warning", "failed"]
     found: str
+    """A description of what the check observed."""
     advice: str = ""
+    """Instructions for fixing the problem, or "" if there are none."""
 
 
 def doctor(home: Home = None, json: Json = False) -> None:
-    """Check the home, the machine, and the daemon if it runs.
+    """Check the daemon, its files and this machine for problems.
 
-    Exits with 1 when a check fails.
+    Each problem is printed with advice on how to fix it. The command also works while the daemon is
+    stopped. The exit code is 1 if a check fails.
 
     Example: meshd doctor
     """
@@ -67,7 +79,7 @@ def doctor(home: Home = None, json: Json = False) -> None:
 def _home(client: Client) -> Iterator[Finding]:
     home = client.home
     if not home.is_dir():
-        yield Finding("home", "warning", f"{home} does not exist yet", "meshd up makes it")
+        yield Finding("home", "warning", f"{home} does not exist yet", "meshd up creates it")
         return
     mode = stat.S_IMODE(home.stat().st_mode)
     if mode & 0o077:
@@ -79,7 +91,7 @@ def _home(client: Client) -> Iterator[Finding]:
     key = home / "identity.key"
     if key.exists() and stat.S_IMODE(key.stat().st_mode) & 0o077:
         found = f"{key} is readable by others"
-        yield Finding("key", "failed", found, f"chmod 600 {key}; others may have its copy")
+        yield Finding("key", "failed", found, f"chmod 600 {key}; others may have copied it")
     elif key.exists():
         yield Finding("key", "ok", str(key))
 
@@ -120,10 +132,10 @@ def _store(client: Client) -> Iterator[Finding]:
 def _machine(client: Client) -> Iterator[Finding]:
     folder = next(p for p in (client.home, *client.home.parents) if p.exists())
     free = shutil.disk_usage(folder).free
-    state, advice = _at_least(free, FREE_BYTES_MIN, "a full disk refuses blobs and letters")
+    state, advice = _at_least(free, FREE_BYTES_MIN, "blobs and letters are refused if it fills up")
     yield Finding("disk", state, f"{free / 1e9:.1f} GB free at {folder}", advice)
-    files = raise_file_limit()  # as a daemon does
-    state, advice = _at_least(files, FILES_MIN, f"ulimit -n {FILES_MIN} before many links")
+    files = raise_file_limit()  # The daemon raises its limit in the same way.
+    state, advice = _at_least(files, FILES_MIN, f"for many links, run ulimit -n {FILES_MIN}")
     yield Finding("open files", state, f"at most {files}", advice)
 
 
@@ -140,7 +152,7 @@ def _daemon(client: Client) -> Iterator[Finding]:
     yield Finding("daemon", "ok", f"{status['name']} is up, process {status['pid']}")
     yield _trust(status["trust"])
     yield from _links(status)
-    problems = status.get("problems", ())  # a daemon of 0.1.0 has none
+    problems = status.get("problems", ())  # Release 0.1.0 does not report problems.
     for each in problems:
         mild = each["code"] in MILD_PROBLEMS
         yield Finding(
@@ -153,7 +165,7 @@ def _daemon(client: Client) -> Iterator[Finding]:
             "failed" if abs(ahead) > CLOCK_FAILURE_S else "warning"
         )
         found = f"{abs(ahead):.0f} s {'ahead of' if ahead > 0 else 'behind'} the neighbours' clocks"
-        advice = "set it (NTP): beyond a minute other nodes reject the records of this one"
+        advice = "set it with NTP: other nodes reject this node's records if it is over 60 s off"
         yield Finding("clock", state, found, advice)
     for line in status["warnings"]:
         yield Finding("elements", "warning", line, "load new ones: meshd elements FILE --at TIME")
@@ -173,7 +185,7 @@ def _trust(trust: dict[str, Any]) -> Finding:
         return Finding("trust", "warning", "OPEN MODE: any node is trusted", advice)
     certificate = trust["certificate"]
     if certificate["serial"] in trust["revoked"].get(certificate["operator"], ()):
-        advice = "ask the operator for another"
+        advice = "ask the operator for a new certificate"
         return Finding("trust", "failed", "this node's certificate is revoked", advice)
     return Finding("trust", "ok", f"certified until {certificate['not_after']}")
 
@@ -181,12 +193,12 @@ def _trust(trust: dict[str, Any]) -> Finding:
 def _links(status: dict[str, Any]) -> Iterator[Finding]:
     for refusal in status["refused_by"]:
         if refusal["code"] == "duplicate-key":
-            continue  # it is among the problems
+            continue  # Already reported among the daemon's problems.
         found = f"{refusal['name']} refuses this node ({refusal['code']}): {refusal['message']}"
         yield Finding("links", "failed", found, "ask its operator what it requires")
     missing = status["links_missing"]
     if missing:
-        advice = "meshd links shows the plan, meshd events -f why dials fail"
+        advice = "meshd links shows the plan, and meshd events -f shows why dials fail"
         yield Finding("links", "warning", f"planned, but not up: {', '.join(missing)}", advice)
     elif status["peers"]:
         yield Finding("links", "ok", f"{status['peers']} up, {status['members']} nodes known")
@@ -203,3 +215,4 @@ _CHECKS: tuple[Callable[[Client], Iterator[Finding]], ...] = (
     _machine,
     _daemon,
 )
+"""All checks of `meshd doctor`, in the order in which their findings are printed."""

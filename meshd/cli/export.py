@@ -1,4 +1,4 @@
-"""`meshd export`: a contact plan and its routes in the formats of other programs."""
+"""The `meshd export` command, which writes contact plans and routes for other tools."""
 
 from __future__ import annotations
 
@@ -28,38 +28,65 @@ if TYPE_CHECKING:
     from meshd.contacts import ContactPlan
     from meshd.offline import OfflineContext
 
-LINES_A_WRITE = 1_000
+LINES_PER_WRITE = 1_000
+"""Number of lines that are batched into one write to stdout."""
 
 FORMATS = {
-    "ion": "contact and range lines of NASA's ION",
-    "hypatia": "Hypatia's folder with forwarding states, for its ns-3 module",
-    "czml": "moving satellites and links, for Cesium",
-    "graphml": "the links of the first instant, as a weighted graph",
-    "gexf": "the links and when each is up, for Gephi",
+    "ion": "a contact plan for NASA's ION",
+    "hypatia": "a folder of forwarding states for Hypatia's ns-3 module",
+    "czml": "moving satellites and links for Cesium",
+    "graphml": "a weighted graph of the links at the start time",
+    "gexf": "a graph of the links over time for Gephi",
 }
+"""Supported export formats, each with its description for `--help`."""
+
+FORMAT_HELP = f"Output format: {', '.join(f'{name} ({text})' for name, text in FORMATS.items())}."
+"""Help text of the FORMAT argument of `meshd export`."""
+
+Start = Annotated[
+    str | None,
+    typer.Option(
+        "--from",
+        help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Default: now.",
+    ),
+]
+Span = Annotated[
+    str, typer.Option("--for", help="Length of the period to export, such as 200s or 1h.")
+]
+Step = Annotated[
+    str,
+    typer.Option(
+        "--step",
+        help="Interval between forwarding states, such as 100ms. Only for the hypatia format.",
+    ),
+]
+Output = Annotated[
+    str,
+    typer.Option(
+        "-o",
+        "--output",
+        help="File to write, or - for stdout. The hypatia format needs a new or empty folder.",
+    ),
+]
 
 
 def export(
-    format_: Annotated[
-        str,
-        typer.Argument(metavar="FORMAT", help="; ".join(f"{k}: {v}" for k, v in FORMATS.items())),
-    ],
-    start: Annotated[str | None, typer.Option("--from", help="TIME or +20m [now].")] = None,
-    duration: Annotated[str, typer.Option("--for", help="How long, as 200s, 1h.")] = "10m",
-    step: Annotated[str, typer.Option("--step", help="hypatia: time between states.")] = "100ms",
+    format_: Annotated[str, typer.Argument(metavar="FORMAT", help=FORMAT_HELP)],
+    start: Start = None,
+    duration: Span = "10m",
+    step: Step = "100ms",
     stations: Stations = None,
-    output: Annotated[
-        str, typer.Option("-o", "--output", help="A file [stdout]; for hypatia a folder.")
-    ] = "-",
+    output: Output = "-",
     constellation: Constellation = None,
     catalog: Catalog = None,
     plan: PlanFile = None,
     link: LinkRules = None,
     json: Json = False,
 ) -> None:
-    """Write a contact plan or its routes for another program.
+    """Export a contact plan or its routes for another tool.
 
-    With --stations it has these alone, also of a sky that comes with others.
+    No daemon is needed. With --stations, only those ground stations are exported, even if the
+    constellation comes with its own.
 
     Example: meshd export ion --constellation iridium --stations London,Sydney -o plan.ionrc
 
@@ -73,7 +100,8 @@ def export(
 
     context = OfflineSource(constellation, catalog, plan, link).open(split_places(stations))
     context = context.with_named_stations()
-    begin, length = context.at(start), links_span(duration)
+    begin = context.at(start)
+    length = links_span(duration)
     about = context.report_source(begin, length)
     contacts = context.plan(begin, context.end_of(begin, length))
     with working(f"writing {format_}"):
@@ -106,9 +134,10 @@ def _lines(format_: str, plan: ContactPlan, context: OfflineContext) -> Iterable
 
 
 def _write_file(lines: Iterable[str], output: str) -> dict[str, Any]:
+    """Write lines to a file and return its size as {"bytes": n}, or to stdout for "-"."""
     if output == "-":
         rest = iter(lines)
-        while batch := "".join(f"{line}\n" for line in islice(rest, LINES_A_WRITE)):
+        while batch := "".join(f"{line}\n" for line in islice(rest, LINES_PER_WRITE)):
             print_bytes(batch.encode())
         return {}
     try:
@@ -123,12 +152,13 @@ def _write_file(lines: Iterable[str], output: str) -> dict[str, Any]:
 def _write_folder(
     plan: ContactPlan, context: OfflineContext, step: str, output: str
 ) -> dict[str, Any]:
+    """Write Hypatia's files to a new or empty folder, and return their count and total size."""
     from meshd.interchange.hypatia import write_folder
     from meshd.sky import parse_duration
 
     if output == "-" or context.loaded is None or context.policy is None:
         raise InputError(
-            "usage", "hypatia needs a folder, -o FOLDER, and orbits: --constellation or --catalog"
+            "usage", "the hypatia format needs -o FOLDER, and --constellation or --catalog"
         )
     folder = Path(output).expanduser()
     if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
@@ -140,7 +170,8 @@ def _write_folder(
             path = folder / name
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text(text, encoding="utf-8")
-            files, size = files + 1, size + len(text)
+            files += 1
+            size += len(text)
     except OSError as error:
         raise InputError("bad-output", f"cannot write {output}: {error.strerror}") from None
     return {"files": files, "bytes": size}

@@ -1,4 +1,7 @@
-"""Frames as people have them: arrays in a file, or one after another on stdin."""
+"""Reads the input frames of `meshd infer` from a file or from stdin.
+
+A frame is the input of one inference request: a set of arrays, keyed by the model's input names.
+"""
 
 from __future__ import annotations
 
@@ -20,16 +23,26 @@ from meshd.workers.child.arrays import Array
 from protocols.errors import MALFORMED, InputError, MeshError
 
 JSON_BYTES_MAX = 256 << 20
+"""Maximum size of a JSON input file, in bytes."""
 
 Frame = dict[str, Array]
 
 _NPY = b"\x93"
+"""First byte of every .npy file, which distinguishes binary arrays from JSON on stdin."""
 
 
 def frames_of(path: Path | None, *, rows: bool) -> Iterable[Frame]:
-    """The file as one frame, or its `rows`; without a file, stdin. Raises InputError."""
+    """Return the frames in an .npy, .npz or .json file, or those that arrive on stdin.
+
+    Args:
+        path: The file to read. None or "-" reads from stdin.
+        rows: If true, each row of the file is a frame. Otherwise the whole file is one frame.
+
+    Raises:
+        InputError: If the input is missing or malformed.
+    """
     if path is None or str(path) == "-":
-        # Its own reader: one that a thread waits on would keep Python from closing sys.stdin.
+        # Use a separate reader: a thread blocked on sys.stdin would keep Python from closing it.
         return _piped(os.fdopen(os.dup(sys.stdin.fileno()), "rb"))
     whole = _read(path.expanduser())
     if not rows:
@@ -39,6 +52,7 @@ def frames_of(path: Path | None, *, rows: bool) -> Iterable[Frame]:
 
 
 def as_npz(frame: Frame) -> bytes:
+    """Encode a frame's arrays as the bytes of an .npz file."""
     file = io.BytesIO()
     arrays.write(file, frame)
     return file.getvalue()
@@ -46,7 +60,7 @@ def as_npz(frame: Frame) -> bytes:
 
 def _read(path: Path) -> Frame:
     if not path.is_file():
-        raise InputError("missing-file", f"{path} is no file")
+        raise InputError("missing-file", f"{path} is not a file")
     if path.suffix.lower() == ".json":
         return _from_json(read_user_settings(path, JSON_BYTES_MAX), str(path))
     try:
@@ -56,6 +70,7 @@ def _read(path: Path) -> Frame:
 
 
 def _piped(stdin: io.BufferedReader) -> Iterator[Frame]:
+    """Yield the frames on stdin, which are either JSON lines or concatenated .npy arrays."""
     if stdin.peek(1)[:1] != _NPY:
         for number, line in enumerate(stdin, 1):
             where = f"line {number} of stdin"
@@ -70,17 +85,17 @@ def _piped(stdin: io.BufferedReader) -> Iterator[Frame]:
 
 
 class _Unseekable:
-    """NumPy asks a real file for its position, which a pipe has not."""
+    """A wrapper that exposes only `read`, so that NumPy does not try to seek in a pipe."""
 
     def __init__(self, file: BinaryIO) -> None:
         self.read = file.read
 
 
 def _from_json(text: str, where: str) -> Frame:
-    """Nested lists, or an object of them by input."""
+    """Parse a frame from JSON: a nested list, or an object with a nested list per model input."""
     try:
         value: Any = msgspec.json.decode(text)
         named = value if isinstance(value, dict) else {"": value}
         return {name: np.asarray(each) for name, each in named.items()}
     except (*MALFORMED, ValueError) as error:
-        raise InputError("bad-input", f"{where} is no array in JSON: {error}") from None
+        raise InputError("bad-input", f"{where} is not a JSON array: {error}") from None

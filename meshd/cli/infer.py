@@ -1,4 +1,4 @@
-"""`meshd infer`: asks a served model, once or with a stream of frames."""
+"""The `meshd infer` command, which sends requests to a served model."""
 
 from __future__ import annotations
 
@@ -23,28 +23,73 @@ if TYPE_CHECKING:
     from meshd.client.inference import Answer
 
 VALUES_SHOWN = 4
+"""Maximum number of values in an output array that is printed in full."""
+
 TIMES_MAX = 100_000
-"""The summary has the percentiles of so many last frames."""
+"""Number of most recent frames whose timings are kept for the medians in the summary."""
 
 Input = Annotated[
-    Path | None, typer.Option("--input", help="An .npy, .npz or .json file; or a prompt's text.")
+    Path | None,
+    typer.Option(
+        "--input",
+        help="Input file: arrays as .npy, .npz or .json, or a text file with the prompt for a "
+        "language model.",
+    ),
 ]
 Stream = Annotated[
     bool,
-    typer.Option("--stream", help="Each row is a frame; without --input, each array on stdin."),
+    typer.Option(
+        "--stream",
+        help="Send each row of --input as a separate request (a frame). Without --input, read "
+        "the frames from stdin.",
+    ),
 ]
-Rate = Annotated[float, typer.Option("--rate", min=0, help="Frames a second; 0: as they come.")]
-Latest = Annotated[bool, typer.Option("--latest", help="Skip frames to answer the newest.")]
+Rate = Annotated[
+    float,
+    typer.Option(
+        "--rate",
+        min=0,
+        help="Frames to send per second with --stream; 0 sends them as soon as they are read.",
+    ),
+]
+Latest = Annotated[
+    bool,
+    typer.Option(
+        "--latest",
+        help="Drop waiting frames in favour of the newest one when the model cannot keep up.",
+    ),
+]
 Window = Annotated[
-    int | None, typer.Option("--window", min=1, max=64, help="Frames under way [8; --latest: 1].")
+    int | None,
+    typer.Option(
+        "--window",
+        min=1,
+        max=64,
+        help="Maximum number of frames in flight (sent but not yet answered). Default: 8, or 1 "
+        "with --latest.",
+    ),
 ]
 Output = Annotated[
-    Path | None, typer.Option("--output", "-o", help="Write all outputs: .npz, .json or .csv.")
+    Path | None,
+    typer.Option(
+        "--output", "-o", help="Write the outputs of all frames to this .npz, .json or .csv file."
+    ),
 ]
-Prompt = Annotated[str | None, typer.Option("--prompt", help="What a language model is asked.")]
-Tokens = Annotated[int, typer.Option("--max-tokens", min=1, help="Of its answer.")]
+Prompt = Annotated[str | None, typer.Option("--prompt", help="Prompt to send to a language model.")]
+Tokens = Annotated[
+    int,
+    typer.Option(
+        "--max-tokens", min=1, help="Maximum number of tokens that a language model may generate."
+    ),
+]
 Temperature = Annotated[
-    float, typer.Option("--temperature", min=0, max=2, help="0: always its likeliest token.")
+    float,
+    typer.Option(
+        "--temperature",
+        min=0,
+        max=2,
+        help="Sampling temperature of a language model; 0 always picks the most likely token.",
+    ),
 ]
 
 
@@ -62,10 +107,11 @@ def infer(
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Ask a served model: with arrays, a stream of them, or a prompt.
+    """Send input or a prompt to a served model.
 
-    Answers come in the order of the frames, and none is lost when satellites change. On stdin,
-    frames are lines of JSON, or .npy arrays one after another.
+    An ONNX model takes arrays, either as one request or as a stream of requests called frames. On
+    stdin, frames are JSON lines or concatenated .npy arrays. Responses are printed in the order of
+    the frames, and none is lost in a handover between satellites. A language model takes a prompt.
 
     Example: meshd infer digits --input images.npy --stream --rate 10
     """
@@ -73,7 +119,9 @@ def infer(
     if client.get(served_path(model))["kind"] == "chat":
         if (prompt is None) == (input_ is None) or output or rate or latest:
             raise InputError(
-                "usage", f"{model} is a language model: give --prompt or --input alone"
+                "usage",
+                f"{model} is a language model: give either --prompt or --input, "
+                "and none of --output, --rate and --latest",
             )
         text = prompt if input_ is None else read_user_text(input_)
         return _chat(client, model, text or "", max_tokens, temperature, json)
@@ -81,7 +129,7 @@ def infer(
         raise InputError("usage", f"{model} takes arrays: give --input FILE, or --stream for stdin")
     if output is not None and output.suffix.lower() not in (".npz", ".json", ".csv"):
         raise InputError("usage", f"{output} must end in .npz, .json or .csv")
-    from meshd.cli.frame_sources import frames_of  # with NumPy
+    from meshd.cli.frame_sources import frames_of  # imports NumPy
     from meshd.client import Mesh
 
     frames = _paced(frames_of(input_, rows=stream), rate)
@@ -90,7 +138,10 @@ def infer(
 
 
 def _paced(frames: Iterable[Any], rate_hz: float) -> Iterator[Any]:
-    """As a camera: a frame that is late does not make the next ones early."""
+    """Yield frames at no more than `rate_hz` per second, or without delay if it is 0.
+
+    Like a camera, this does not send a burst of frames to catch up after a delay.
+    """
     due = time.monotonic()
     for frame in frames:
         if rate_hz:
@@ -100,7 +151,7 @@ def _paced(frames: Iterable[Any], rate_hz: float) -> Iterator[Any]:
 
 
 class _Tally:
-    """What a stream has come to."""
+    """Running statistics of a stream of frames: responses, refusals, timings and handovers."""
 
     def __init__(self) -> None:
         self.refused: Counter[str] = Counter()
@@ -109,6 +160,7 @@ class _Tally:
         self._gaps_ms: list[float] = []
 
     def add(self, answer: Answer) -> None:
+        """Count a response, and report a handover or the first refusal with each error code."""
         self._skipped += answer.skipped
         if answer.gap_ms is not None:
             self._gaps_ms.append(answer.gap_ms)
@@ -133,6 +185,7 @@ class _Tally:
 
 
 def _show(answers: Iterable[Answer], output: Path | None, json: bool, *, is_stream: bool) -> None:
+    """Print or collect each response, and exit with a failure code if a frame was refused."""
     tally = _Tally()
     kept = list[dict[str, Any]]()
     try:
@@ -160,6 +213,7 @@ def _show(answers: Iterable[Answer], output: Path | None, json: bool, *, is_stre
 def _finish(
     tally: _Tally, kept: list[dict[str, Any]], output: Path | None, *, is_stream: bool
 ) -> None:
+    """Print the summary of a stream, and write the collected outputs to the `--output` file."""
     from meshd.cli.array_formats import format_outputs
     from meshd.cli.frame_sources import as_npz
 
@@ -179,7 +233,11 @@ def _as_json(answer: Answer, *, with_outputs: bool) -> dict[str, Any]:
 
 
 def _brief(name: str, array: Any) -> str:
-    """A few values; of a row of scores the highest; else its shape."""
+    """Summarise an output array for one line of the terminal.
+
+    A small array is shown in full, a row of scores by its highest value and that value's index, and
+    any other array by its shape and type.
+    """
     if array.size <= VALUES_SHOWN:
         values = (f"{v:.4g}" if isinstance(v, float) else str(v) for v in array.ravel().tolist())
         return f"{name}={','.join(values)}"
@@ -191,6 +249,7 @@ def _brief(name: str, array: Any) -> str:
 def _chat(
     client: Client, model: str, prompt: str, tokens_max: int, temperature: float, json: bool
 ) -> None:
+    """Send a prompt to a language model, and print the response as it is generated."""
     request: dict[str, Any] = {"model": model, "messages": [{"role": "user", "content": prompt}]}
     request |= {"max_tokens": tokens_max, "temperature": temperature}
     if json:
@@ -203,13 +262,16 @@ def _chat(
         print_bytes(chunk["choices"][0]["delta"].get("content", "").encode())
         if reason := chunk["choices"][0]["finish_reason"]:
             print_bytes(b"\n")
-            cut = ["the answer was cut at --max-tokens, or at the model's context"]
+            cut = ["the answer was cut off at --max-tokens or at the model's context length"]
             return print_status(*speed_lines(chunk["meshd"]), *cut * (reason == "length"))
-    raise MeshError("daemon-gone", "the daemon ended before the answer")
+    raise MeshError("daemon-gone", "the daemon stopped before the answer was complete")
 
 
 def speed_lines(speed: dict[str, Any]) -> Iterator[str]:
-    """How an answer went, beside its bound."""
+    """Yield lines that describe the latency, token rate and handovers of a chat response.
+
+    The token rate is compared with the upper bound set by compute time and light travel time.
+    """
     yield f"{' > '.join(speed['route'])}: the first token after {speed['first_token_ms']:,.0f} ms"
     if rate := speed["tokens_per_s"]:
         bound = speed["bound_tokens_per_s"]

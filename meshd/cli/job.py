@@ -1,13 +1,15 @@
-"""The `meshd job` commands: submit work to the mesh, and follow it.
+"""The `meshd job` commands, which submit jobs to the mesh and monitor them.
 
-`submit` and `plan` turn a job file into the specification that the daemon takes (`meshd.jobfiles`);
-`submit` and `watch` then follow the job until it ends. All others print what the daemon answers.
+`submit` and `plan` use `meshd.jobfiles` to turn a job file into the specification that the daemon
+accepts. `submit` and `watch` follow a job until it ends. Most other commands print the response to
+one API request.
 """
 
 from __future__ import annotations
 
 import re
 import sys
+import time
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -18,7 +20,14 @@ from typing import Annotated, Any, TypeAlias
 import msgspec
 import typer
 
-from meshd.adapters.terminal import print_json, print_line, print_status, print_warning, working
+from meshd.adapters.terminal import (
+    live_progress,
+    print_json,
+    print_line,
+    print_status,
+    print_warning,
+    working,
+)
 from meshd.cli.completion import complete_job, complete_node
 from meshd.cli.output import (
     JOB_FAILED,
@@ -36,36 +45,57 @@ from meshd.cli.output import (
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client, job_path
 from meshd.client.upload import submit_job
-from meshd.escaping import for_terminal
 from meshd.jobfiles import build, read
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
 from protocols.types import SECOND
 
-File: TypeAlias = Annotated[Path, typer.Argument(metavar="FILE", help="A job file: TOML or JSON.")]
+File: TypeAlias = Annotated[Path, typer.Argument(metavar="FILE", help="Job file, in TOML or JSON.")]
 JobName: TypeAlias = Annotated[
     str,
     typer.Argument(
-        metavar="ID", help="A job's id, or enough of its beginning.", autocompletion=complete_job
+        metavar="ID",
+        help="Id of the job, or a unique prefix of the id.",
+        autocompletion=complete_job,
     ),
 ]
 Sink: TypeAlias = Annotated[
     str | None,
     typer.Option(
-        "--sink", help="The node that keeps the results [this one].", autocompletion=complete_node
+        "--sink",
+        help="Node on which the results are stored. Default: the job file's sink, or this node.",
+        autocompletion=complete_node,
     ),
 ]
 Shards: TypeAlias = Annotated[
-    int | None, typer.Option("--shards", min=1, max=10_000, help="Number of shards [by the file].")
+    int | None,
+    typer.Option(
+        "--shards",
+        min=1,
+        max=10_000,
+        help="Number of shards (parallel tasks) to divide the job into. Default: the number in "
+        "the job file.",
+    ),
 ]
 Split: TypeAlias = Annotated[
-    int, typer.Option("--split", min=1, max=64, help="Cut the model into this number of stages.")
+    int,
+    typer.Option(
+        "--split", min=1, max=64, help="Split the job's ONNX model into this many pipeline stages."
+    ),
 ]
 Deadline: TypeAlias = Annotated[
-    str | None, typer.Option("--deadline", help="Time limit, as 90s or 5m [by the file].")
+    str | None,
+    typer.Option(
+        "--deadline",
+        help="Time limit for the whole job, such as 90s or 5m. Default: the deadline in the job "
+        "file.",
+    ),
 ]
 AllNodes: TypeAlias = Annotated[
-    bool, typer.Option("--all", help="Show every node, not only the best.")
+    bool,
+    typer.Option(
+        "--all", help="List every node that was considered or ruled out, instead of a summary."
+    ),
 ]
 
 
@@ -76,15 +106,25 @@ def submit(
     split: Split = 1,
     deadline: Deadline = None,
     name: Annotated[
-        str | None, typer.Option("--id", help="The job's id; the same id never submits twice.")
+        str | None,
+        typer.Option(
+            "--id",
+            help="Id for the job. Makes the command idempotent: the same job with the same id is "
+            "not submitted twice. Default: a random id.",
+        ),
     ] = None,
     detach: Annotated[
-        bool, typer.Option("--detach", "-d", help="Do not wait until it has ended.")
+        bool,
+        typer.Option(
+            "--detach", "-d", help="Print the job's id and return without waiting for it to finish."
+        ),
     ] = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Submit a job to the mesh, and wait until it has ended.
+    """Submit a job file and wait for the job to finish.
+
+    Ctrl-C only stops the waiting; the job keeps running.
 
     Example: meshd job submit digits.job.toml --sink Sydney
     """
@@ -100,6 +140,13 @@ def submit(
 
 
 def send_job(client: Client, job: build.BuiltJob, name: str | None) -> dict[str, Any]:
+    """Upload a job's files, submit the job, print any warnings, and return the daemon's response.
+
+    Args:
+        client: The connection to the daemon.
+        job: The specification and the files that it refers to.
+        name: The id for the job, or None for a random id.
+    """
     with TransferProgress() as progress:
         accepted = submit_job(client, job, name, progress.advance)
     for warning in accepted.get("warnings", ()):
@@ -110,6 +157,10 @@ def send_job(client: Client, job: build.BuiltJob, name: str | None) -> dict[str,
 
 
 def build_job(parsed: read.ParsedJob, split: int = 1) -> build.BuiltJob:
+    """Print a job file's warnings, read its input files, and return the job ready to submit.
+
+    `split` is the number of pipeline stages into which the job's model is divided.
+    """
     for warning in parsed.warnings:
         print_warning(warning)
     with working("reading the job's files"):
@@ -118,7 +169,7 @@ def build_job(parsed: read.ParsedJob, split: int = 1) -> build.BuiltJob:
 
 @dataclass(frozen=True, slots=True)
 class JobOverrides:
-    """Options that replace what a job file says."""
+    """Command-line options that override the values in a job file. None keeps the file's value."""
 
     sink: str | None
     shards: int | None
@@ -126,23 +177,23 @@ class JobOverrides:
     deadline: str | None
 
     def job(self, file: Path, client: Client) -> build.BuiltJob:
-        """The job of a file as the daemon takes it."""
+        """Read a job file, apply the overrides, and return the job ready to submit."""
         parsed = read.read_job(file, self.shards)
-        client.get("/v1/id")  # without a daemon this fails before any file is cut
+        client.get("/v1/id")  # Fail before splitting any files if no daemon is running.
         job = build_job(parsed, self.split)
         spec = job.spec
         spec["sink"] = self.sink or spec["sink"]
         if self.deadline is not None:
-            from meshd.sky.timescale import parse_duration  # with numpy
+            from meshd.sky.timescale import parse_duration  # imports NumPy
 
             spec["deadline_s"] = parse_duration(self.deadline) / SECOND
         return job
 
 
 def validate(file: File, split: Split = 1, json: Json = False) -> None:
-    """Check a job file and the files it names, without a daemon.
+    """Check a job file and the files it refers to.
 
-    Every fault is reported, with its line.
+    Every error is reported with its line number. No daemon is needed.
 
     Example: meshd job validate digits.job.toml
     """
@@ -174,9 +225,10 @@ def plan(
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Predict where the shards of a job would run.
+    """Predict where a job would run, without submitting it.
 
-    Also until when, and with what energy, if the job were submitted now.
+    This dry run shows the node, start and end time, and energy use of each shard (parallel task) if
+    the job were submitted now.
 
     Example: meshd job plan digits.job.toml
     """
@@ -228,7 +280,7 @@ def _from_now(milliseconds: float | None) -> str:
 
 
 def _print_excluded(rows: list[dict[str, Any]], everyone: bool) -> None:
-    """The nodes that are no candidates: each one, or some for each reason."""
+    """Print the nodes that cannot run a shard: all if `everyone` is set, or three per reason."""
     if everyone:
         print_line("")
         excluded = [(row["name"], row["why"]) for row in rows]
@@ -243,7 +295,7 @@ def _print_excluded(rows: list[dict[str, Any]], everyone: bool) -> None:
 
 
 def ls(home: Home = None, json: Json = False) -> None:
-    """List the jobs that this daemon accepted, newest first.
+    """List the jobs submitted to this daemon, newest first.
 
     Example: meshd job ls
     """
@@ -274,10 +326,11 @@ def _status(job: dict[str, Any]) -> str:
 
 
 PHASES_WITH_RESULT = ("finished", "delivered")
+"""Phases in which a shard has produced its result."""
 
 
 def show(job: JobName, home: Home = None, json: Json = False) -> None:
-    """Show one job and each of its shards.
+    """Show the status of a job and of each of its shards.
 
     Example: meshd job show 3f2a
     """
@@ -297,7 +350,7 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
             ("results at", f"{answer['sink_name']} ({answer['sink']})"),
         ]
     )
-    ended = answer["status"] != "running"  # no node works on its shards any more
+    ended = answer["status"] != "running"  # Unfinished shards of an ended job have stopped.
     print_line("")
     print_table(
         ("SHARD", "STAGE", "PHASE", "NODE", "RUN TIME", "REASSIGNED", "FAILED", "WHY"),
@@ -319,12 +372,12 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
 
 
 def _shard_name(row: dict[str, Any]) -> str:
-    """A shard's number; a copy verifies the result of the shard."""
+    """Return a shard's index, marked "(copy)" for a duplicate run that verifies its result."""
     return f"{row['shard']}{' (copy)' if row['copy'] else ''}"
 
 
 def _reassignments(shard: dict[str, Any]) -> str:
-    """How often a shard was reassigned, and the run time that a saved state spared it."""
+    """Describe how often a shard was reassigned, and how much run time a checkpoint saved."""
     resumed = shard["resumed_ms"]
     saved = f", resumed after {format_duration(resumed / 1e3)} of its run" if resumed else ""
     return f"{shard['replaced']}{saved}"
@@ -334,12 +387,13 @@ def _reassignments(shard: dict[str, Any]) -> str:
 
 
 REASONS_MAX = 5
+"""Number of distinct messages after which no more shard failures are printed for a job."""
 
 
 def watch(job: JobName, home: Home = None, json: Json = False) -> None:
-    """Follow a job until it ends.
+    """Follow the progress of a job until it ends.
 
-    With --json each change is a line.
+    With --json, each change of the job's state is printed as one line of JSON.
 
     Example: meshd job watch 3f2a
     """
@@ -347,11 +401,23 @@ def watch(job: JobName, home: Home = None, json: Json = False) -> None:
 
 
 def wait_for_job(client: Client, job: str, json: bool, *, quiet: bool) -> None:
-    """Wait until a job ends, and print how it ended. `quiet`: only the last line of JSON."""
+    """Show a job's progress until it ends, and then print the outcome.
+
+    Args:
+        client: The connection to the daemon.
+        job: The job's id, or a prefix of it.
+        json: Print the job's states as JSON lines instead of text.
+        quiet: With `json`, print only the final state.
+
+    Raises:
+        MeshError: "job-failed" if the job failed or was cancelled, or "daemon-gone" if the daemon
+            stopped first.
+        typer.Exit: Raised in place of "job-failed" with `json`.
+    """
     state: dict[str, Any] = {}
     reported: set[str] = set()
     try:
-        with _progress_bar(silent=json) as show_progress:
+        with _job_progress(silent=json) as show_progress:
             for state in client.lines(job_path(job, "/events")):
                 show_progress(state)
                 _report_stall(state, reported)
@@ -363,14 +429,14 @@ def wait_for_job(client: Client, job: str, json: bool, *, quiet: bool) -> None:
         print_status(f"to stop it: meshd job cancel {name}")
         raise
     if state.get("event") != "ended":
-        message = "the daemon ended before the job; start it, and the job continues"
+        message = "the daemon stopped before the job finished; start it again to resume the job"
         raise MeshError("daemon-gone", message)
     if json and quiet:
         print_json(state)
     if state["status"] != "completed":
         if not json:
             raise MeshError("job-failed", job_failure(state))
-        # The job, with the reason, is on stdout already: no error object follows it.
+        # The job's state on stdout already has the reason, so no JSON error object follows it.
         print_status(f"meshd: {job_failure(state)} [job-failed]")
         raise typer.Exit(JOB_FAILED)
     if not json:
@@ -385,7 +451,10 @@ def wait_for_job(client: Client, job: str, json: bool, *, quiet: bool) -> None:
 
 
 def _report_stall(job: dict[str, Any], reported: set[str]) -> None:
-    """Print each reason once: why a shard has failed, or no node works on a running job."""
+    """Print why a shard failed or why no node is working on the job, once per distinct reason.
+
+    `reported` holds the reasons that have been printed so far, and is updated.
+    """
     failure = job.get("event_message", "")
     if (
         failure
@@ -395,13 +464,14 @@ def _report_stall(job: dict[str, Any], reported: set[str]) -> None:
         reported.add(key)
         print_status(f"shard {job['shard']} failed on {job['node_name']}: {failure}")
     stalled = job["status"] == "running" and not job["counts"]["held"]
-    reason = re.sub(r"\d+", "", job["message"])  # with other numbers it is the same reason
+    reason = re.sub(r"\d+", "", job["message"])  # Messages that differ only in numbers count once.
     if stalled and reason and reason not in reported:
         reported.add(reason)
         print_status(f"{job['job']} is stalled: {job['message']}")
 
 
 def job_failure(job: dict[str, Any]) -> str:
+    """Return the error message for a job that failed or was cancelled."""
     done = f"{job['counts']['delivered']} of {job['shards']} shards were done"
     if job["status"] == "cancelled":
         return f"{job['job']} was cancelled; {done}"
@@ -411,34 +481,37 @@ def job_failure(job: dict[str, Any]) -> str:
 
 
 @contextmanager
-def _progress_bar(*, silent: bool) -> Iterator[Callable[[dict[str, Any]], None]]:
-    """Yields a function that shows a job's state in a bar on stderr, when that is a terminal."""
+def _job_progress(*, silent: bool) -> Iterator[Callable[[dict[str, Any]], None]]:
+    """Show a job's progress on stderr if that is a terminal and `silent` is false.
+
+    Yields a function to call with each new state of the job. The elapsed time keeps advancing
+    between calls.
+    """
     if silent or not sys.stderr.isatty():
         yield lambda _state: None
         return
-    from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
+    began = time.monotonic()
+    latest: dict[str, Any] | None = None
 
-    from meshd.adapters.console import TextConsole
+    def update(state: dict[str, Any]) -> None:
+        nonlocal latest
+        latest = state
 
-    columns = (
-        TextColumn("{task.description}", markup=False),
-        BarColumn(),
-        MofNCompleteColumn(),
-        TimeElapsedColumn(),
-        TextColumn("{task.fields[activity]}", markup=False),
-    )
-    with Progress(*columns, console=TextConsole(stderr=True), transient=True) as progress:
-        bar = progress.add_task("submitting", total=None, activity="")
-        yield lambda state: progress.update(
-            bar,
-            description=for_terminal(state["name"]),
-            total=state["shards"],
-            completed=state["counts"]["delivered"],
-            activity=for_terminal(_activity(state)),
-        )
+    with live_progress(lambda: _progress_text(latest, time.monotonic() - began)):
+        yield update
+
+
+def _progress_text(state: dict[str, Any] | None, elapsed_s: float) -> str:
+    """Return the progress line for a job. `state` is None until the daemon has reported one."""
+    elapsed = format_duration(elapsed_s)
+    if state is None:
+        return f"submitting ... {elapsed}"
+    done = f"{state['counts']['delivered']} of {format_count(state['shards'], 'shard')}"
+    return f"{state['name']} ... {done} in {elapsed}; {_activity(state)}"
 
 
 def _activity(state: dict[str, Any]) -> str:
+    """Describe what a job is doing, based on its most recent event."""
     match state["event"]:
         case "starved":
             return _counts(state) if state["counts"]["held"] else f"waiting: {state['message']}"
@@ -457,15 +530,22 @@ def _counts(job: dict[str, Any]) -> str:
 def logs(
     job: JobName,
     follow: Annotated[
-        bool, typer.Option("--follow", "-f", help="Continue until the job ends.")
+        bool, typer.Option("--follow", "-f", help="Keep printing new output until the job ends.")
     ] = False,
-    shard: Annotated[int | None, typer.Option("--shard", min=0, help="This shard alone.")] = None,
+    shard: Annotated[
+        int | None,
+        typer.Option(
+            "--shard",
+            min=0,
+            help="Show only the shard with this index, counted from 0. Default: all shards.",
+        ),
+    ] = None,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Print what the shards wrote to stderr.
+    """Print what a job's shards wrote to stderr.
 
-    These are the last 64 KB since the daemon started.
+    The daemon keeps the last 64 KB that it has received since it started.
 
     Example: meshd job logs -f 3f2a
     """
@@ -481,19 +561,21 @@ def logs(
 
 
 CANDIDATES_SHOWN = 12
-"""By `meshd job explain` without --all."""
+"""Number of candidate nodes that `meshd job explain` lists without `--all`."""
 
 
 def explain(
     job: JobName,
-    shard: Annotated[int, typer.Option("--shard", min=0, help="The shard to explain.")] = 0,
+    shard: Annotated[
+        int, typer.Option("--shard", min=0, help="Index of the shard to explain, counted from 0.")
+    ] = 0,
     everyone: AllNodes = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Show why a shard ran where it did.
+    """Explain why a shard was placed on its node.
 
-    Each candidate is listed, with the reason against it.
+    The candidate nodes are listed, each with the reason why it was chosen or rejected.
 
     Example: meshd job explain 3f2a --shard 2
     """
@@ -528,9 +610,9 @@ def explain(
 
 
 def receipt(job: JobName, home: Home = None, json: Json = False) -> None:
-    """Show what the results of a job cost.
+    """Show the run time, energy and traffic that a job used.
 
-    The figures come from the receipts that the nodes signed.
+    The figures come from receipts signed by the nodes that ran the shards.
 
     Example: meshd job receipt 3f2a
     """
@@ -580,7 +662,7 @@ def _watt_hours(amount: float | None) -> str:
 
 
 def cancel(job: JobName, home: Home = None, json: Json = False) -> None:
-    """Stop a job.
+    """Cancel a running job.
 
     Example: meshd job cancel 3f2a
     """
@@ -589,8 +671,9 @@ def cancel(job: JobName, home: Home = None, json: Json = False) -> None:
         print_json(answer)
     if answer["status"] == "running":
         print_status(
-            f"{answer['job']} is being cancelled; this takes effect when most of its guardians "
-            f"confirm it, and they have not answered yet: {', '.join(answer['guardians'])}"
+            f"{answer['job']} is being cancelled; this takes effect when a majority of its "
+            "guardians confirm it, and they have not answered yet: "
+            f"{', '.join(answer['guardians'])}"
         )
         raise typer.Exit(TIMED_OUT)
     if not json:

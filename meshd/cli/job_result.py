@@ -1,4 +1,7 @@
-"""`meshd job result`: arrays of models joined and converted, all other outputs byte for byte."""
+"""The `meshd job result` command, which downloads the outputs of a job's shards.
+
+The arrays from a model are concatenated and converted. All other outputs are copied byte for byte.
+"""
 
 from __future__ import annotations
 
@@ -18,23 +21,37 @@ from meshd.cli.output import Home, Json, check_room, format_count, write_file
 from meshd.client.connection import Client
 from protocols.errors import InputError, MeshError
 
+Output = Annotated[
+    str | None,
+    typer.Option(
+        "-o",
+        "--output",
+        help="File to write the combined results to, or FOLDER/ (with the slash) for one "
+        "file per shard. Default: stdout.",
+    ),
+]
+Partial = Annotated[
+    bool,
+    typer.Option(
+        "--partial",
+        help="Fetch the results of the finished shards even if the job is still running, has "
+        "failed or was cancelled.",
+    ),
+]
+
 
 def result(
     job: JobName,
-    output: Annotated[
-        str | None,
-        typer.Option("-o", "--output", help="A file; or FOLDER/ for a file for each shard."),
-    ] = None,
-    partial: Annotated[
-        bool, typer.Option("--partial", help="Take what a cancelled, failed or running job has.")
-    ] = False,
+    output: Output = None,
+    partial: Partial = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Fetch the results of a job from the daemon that keeps them.
+    """Download the results of a job.
 
-    The arrays of a model are written as .csv, .json or .npz, by the file's ending. What programs
-    put out stays as it is.
+    Run this on the job's sink, the node that stores its results. The output arrays of a model are
+    concatenated and written as .csv, .json or .npz, depending on the file's extension. The output
+    of programs is written unchanged.
 
     Example: meshd job result 3f2a -o labels.csv
     """
@@ -62,7 +79,7 @@ def result(
 
 
 def _ranges(numbers: list[int]) -> str:
-    """As "1, 2, 5-9"."""
+    """Format ascending numbers with long runs abbreviated, as in "1, 2, 5-9"."""
     runs = [[n for _, n in run] for _, run in groupby(enumerate(numbers), lambda at: at[1] - at[0])]
     return ", ".join(
         f"{run[0]}-{run[-1]}" if len(run) > 3 else ", ".join(map(str, run)) for run in runs
@@ -72,7 +89,7 @@ def _ranges(numbers: list[int]) -> str:
 def _print(chunks: Iterable[bytes]) -> None:
     for chunk in chunks:
         if sys.stdout.isatty() and b"\0" in chunk:
-            raise InputError("usage", "the result is not text: name a file for it with -o FILE")
+            raise InputError("usage", "the result is not text; write it to a file with -o FILE")
         print_bytes(chunk)
 
 
@@ -81,7 +98,10 @@ def _without_data(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 
 def _write(client: Client, rows: list[dict[str, Any]], output: str) -> list[Path]:
-    """One file, or in a folder `shard-0000.npz` or `shard-0000.out` for each shard."""
+    """Write the results to `output`, and return the paths of the files written.
+
+    If `output` is a folder, each shard gets a file such as `shard-0000.npz` or `shard-0000.out`.
+    """
     path = Path(output).expanduser()
     if not output.endswith("/") and not path.is_dir():
         check_room(path, sum(row["bytes"] or 0 for row in rows))
@@ -101,14 +121,16 @@ def _write(client: Client, rows: list[dict[str, Any]], output: str) -> list[Path
 
 
 def _joined(client: Client, rows: list[dict[str, Any]], ending: str) -> Iterator[bytes]:
+    """Return the combined output of all shards in chunks, with arrays in the format `ending`."""
     if not all(_is_arrays(client, row) for row in rows):
         return (chunk for row in rows for chunk in client.output_chunks(row))
-    from meshd.cli.array_formats import format_outputs  # with numpy
+    from meshd.cli.array_formats import format_outputs  # imports NumPy
 
     return format_outputs((client.output(row) for row in rows), ending)
 
 
 def _is_arrays(client: Client, row: dict[str, Any]) -> bool:
+    """Return whether a shard's output is the arrays of an ONNX model."""
     if row.get("kind") is not None:
         return bool(row["kind"] == "onnx")
     with closing(client.blob_chunks(row["cid"])) as chunks:  # release 0.1.0 reports no kind

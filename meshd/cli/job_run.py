@@ -1,4 +1,4 @@
-"""`meshd job run`: a command as a job, without a job file, with its output as it comes."""
+"""The `meshd job run` command, which runs a program as a job without a job file."""
 
 from __future__ import annotations
 
@@ -21,36 +21,70 @@ from protocols.types import SECOND
 
 Texts = list[str] | None
 
+Command = Annotated[
+    list[str],
+    typer.Argument(
+        metavar="-- CMD...", help="Program to run and its arguments, after a double dash."
+    ),
+]
+Files = Annotated[
+    Texts,
+    typer.Option(
+        "--file",
+        "-f",
+        help="File to upload into the command's working directory. Can be repeated.",
+    ),
+]
+Variables = Annotated[
+    Texts,
+    typer.Option(
+        "--env",
+        "-e",
+        help="Environment variable for the command: NAME=VALUE, or NAME to pass on its local "
+        "value. Can be repeated.",
+    ),
+]
+Nodes = Annotated[
+    Texts,
+    typer.Option(
+        "--on",
+        help="Run only on this node. Repeat the option to allow several nodes. Default: any node.",
+        autocompletion=complete_node,
+    ),
+]
+Shards = Annotated[
+    int,
+    typer.Option(
+        "--shards",
+        help="Number of parallel copies (shards) to run. {shard} in an argument is replaced "
+        "by the index of the copy, counted from 0.",
+    ),
+]
+Deadline = Annotated[
+    str, typer.Option("--deadline", help="Time limit for the job, such as 90s or 5m.")
+]
+JobId = Annotated[str | None, typer.Option("--id", help="Id for the job. Default: a random id.")]
+
 
 def run(
-    command: Annotated[
-        list[str], typer.Argument(metavar="-- CMD...", help="A program and its arguments.")
-    ],
-    file: Annotated[
-        Texts, typer.Option("--file", "-f", help="Send this along; repeatable.")
-    ] = None,
-    env: Annotated[
-        Texts, typer.Option("--env", "-e", help="NAME=VALUE, or NAME as set here; repeatable.")
-    ] = None,
-    node: Annotated[
-        Texts,
-        typer.Option("--on", help="Only on this node; repeatable.", autocompletion=complete_node),
-    ] = None,
-    shards: Annotated[
-        int, typer.Option("--shards", help="Runs; {shard} is the number of each.")
-    ] = 1,
-    deadline: Annotated[str, typer.Option("--deadline", help="Time limit, as 90s or 5m.")] = "10m",
-    name: Annotated[str | None, typer.Option("--id", help="The job's id.")] = None,
+    command: Command,
+    file: Files = None,
+    env: Variables = None,
+    node: Nodes = None,
+    shards: Shards = 1,
+    deadline: Deadline = "10m",
+    name: JobId = None,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Run a command on the mesh, and follow its output.
+    """Run a command on the mesh and stream its output.
 
-    A program named as ./PROGRAM is sent along. Ctrl-C cancels the job.
+    No job file is needed. A program given as ./PROGRAM is uploaded with the job. Ctrl-C cancels the
+    job.
 
     Example: meshd job run --file slow.py -- python3 slow.py
     """
-    from meshd.sky.timescale import parse_duration  # with numpy
+    from meshd.sky.timescale import parse_duration  # imports NumPy
 
     client = Client(home)
     seconds = parse_duration(deadline) / SECOND
@@ -68,6 +102,7 @@ def run(
 
 
 def _run(client: Client, keys: dict[str, Any], name: str | None, json: bool) -> None:
+    """Submit a job built from job file keys and print its output, cancelling it on Ctrl-C."""
     title = Path(keys["command"][0]).name[:128]
     built = build_job(check_job(JobDocument(keys, {}), Path(), "the job", title))
     if keys["shards"] == 1 and all(
@@ -80,21 +115,26 @@ def _run(client: Client, keys: dict[str, Any], name: str | None, json: bool) -> 
     try:
         _follow(client, job, live="live_output" in built.spec)
     except (KeyboardInterrupt, BrokenPipeError):
-        with suppress(MeshError):  # it has ended
+        with suppress(MeshError):  # The job may have ended already.
             client.post(job_path(job, "/cancel"))
             print_status(f"{job} is cancelled")
         raise
 
 
 def _variable(text: str) -> tuple[str, str]:
+    """Parse an `--env` value into a name and a value; a bare NAME takes its local value."""
     name, has_value, value = text.partition("=")
     if not has_value and name not in os.environ:
-        raise InputError("usage", f"--env {name}: it is not set here; write {name}=VALUE")
+        raise InputError("usage", f"--env {name}: the variable is not set; write {name}=VALUE")
     return name, value if has_value else os.environ[name]
 
 
 def _follow(client: Client, job: str, *, live: bool) -> None:
-    """Reports may be lost and are bounded: the result supplies what they have left out."""
+    """Print a job's output as it arrives, and then whatever is missing from its final result.
+
+    Live output is best effort and limited in size, so only the stored result is sure to be
+    complete.
+    """
     shown = b""
     for row in client.lines(job_path(job, "/logs?follow=yes" + "&stdout=yes" * live)):
         offset = row.get("stdout_offset")
@@ -110,5 +150,5 @@ def _follow(client: Client, job: str, *, live: bool) -> None:
     for row in client.outputs(job):
         output = client.output(row)
         if not output.startswith(shown):
-            print_warning("the result is not what was printed so far; it follows whole")
+            print_warning("the final result differs from the output so far; printing it in full")
         print_bytes(output.removeprefix(shown))

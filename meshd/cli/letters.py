@@ -1,4 +1,7 @@
-"""The commands for letters, messages that a daemon keeps until they arrive: send, recv, letters."""
+"""The `meshd send`, `recv` and `letters` commands.
+
+A letter is a store-and-forward message, which a daemon keeps on disk until it is delivered.
+"""
 
 from __future__ import annotations
 
@@ -19,29 +22,57 @@ from protocols.bounds import LETTER_BYTES_MAX
 from protocols.errors import InputError, MeshError
 from protocols.letter import INBOX
 
-Port = Annotated[str, typer.Option("--port", "-p", help="The program or person that reads it.")]
+Port = Annotated[
+    str,
+    typer.Option(
+        "--port",
+        "-p",
+        help="Name of the mailbox on the receiving node. Sender and receiver must use the same "
+        "name.",
+    ),
+]
+Stream = Annotated[
+    str,
+    typer.Option(
+        "--stream",
+        help="Name of an ordered stream: letters with the same stream name are read in the "
+        "order in which they were sent. Default: no ordering.",
+    ),
+]
+Lifetime = Annotated[
+    str,
+    typer.Option(
+        "--lifetime",
+        help="Time for which delivery is retried before the letter expires, such as 90s or 1h.",
+    ),
+]
 
 
 def send(
     node: NodeName,
-    text: Annotated[str | None, typer.Argument(help="The text of the letter [stdin].")] = None,
-    file: Annotated[Path | None, typer.Option("--file", "-f", help="Send a file.")] = None,
+    text: Annotated[
+        str | None, typer.Argument(help="Text to send. Default: read from stdin.")
+    ] = None,
+    file: Annotated[
+        Path | None,
+        typer.Option("--file", "-f", help="Send the contents of this file instead of a text."),
+    ] = None,
     port: Port = INBOX,
-    stream: Annotated[
-        str, typer.Option("--stream", help="Letters of one stream arrive in the order sent.")
-    ] = "",
-    lifetime: Annotated[
-        str, typer.Option("--lifetime", help="How long delivery is tried, as 90s or 1h.")
-    ] = "1h",
+    stream: Stream = "",
+    lifetime: Lifetime = "1h",
     wait: Annotated[
-        bool, typer.Option("--wait/--no-wait", help="Wait until it is delivered.")
+        bool,
+        typer.Option(
+            "--wait/--no-wait", help="Wait until the destination node has stored the letter."
+        ),
     ] = True,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Send a letter to a node.
+    """Send a durable message (a letter) to a node.
 
-    The daemon here keeps it on disk until the other one has it on its own.
+    The local daemon keeps the letter on disk and retries until the destination has stored it too.
+    Read it there with `meshd recv`.
 
     Example: meshd send bob 'the pass is at 12:04'
     """
@@ -72,25 +103,35 @@ def _body(text: str | None, file: Path | None) -> bytes:
 
 
 def _bounded(source: BinaryIO) -> bytes:
-    """One byte too many is enough for the daemon to refuse it."""
+    """Read at most one byte more than a letter can hold, enough for the daemon to reject it."""
     return source.read(LETTER_BYTES_MAX + 1)
 
 
 def recv(
     port: Port = INBOX,
     count: Annotated[
-        int | None, typer.Option("--count", "-n", min=1, help="End after this number of letters.")
+        int | None,
+        typer.Option(
+            "--count", "-n", min=1, help="Exit after this many letters. Default: no limit."
+        ),
     ] = None,
     wait: Annotated[
-        str, typer.Option("--wait", help="End after this time without a letter [never].")
+        str,
+        typer.Option(
+            "--wait",
+            help="Exit if no letter arrives for this long, such as 30s. Default: wait forever.",
+        ),
     ] = "",
-    raw: Annotated[bool, typer.Option("--raw", help="Print the bodies alone, unchanged.")] = False,
+    raw: Annotated[
+        bool, typer.Option("--raw", help="Print only the body of each letter, unchanged.")
+    ] = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Print letters as they arrive, until Ctrl-C.
+    """Print incoming messages (letters) as they arrive.
 
-    The daemon deletes a letter once it is printed.
+    The command runs until Ctrl-C, unless --count or --wait ends it. The daemon deletes each letter
+    once it has been printed.
 
     Example: meshd recv --count 1
     """
@@ -123,7 +164,7 @@ def _print(letter: Letter, raw: bool, json: bool) -> None:
 
 
 def letters(home: Home = None, json: Json = False) -> None:
-    """List the letters sent here that wait for delivery.
+    """List outgoing letters that have not been delivered yet.
 
     Example: meshd letters
     """

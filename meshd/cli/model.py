@@ -1,4 +1,4 @@
-"""The `meshd model` commands: served models, their replicas, clients and hand-overs."""
+"""The `meshd model` commands, which list, inspect and stop served models."""
 
 from __future__ import annotations
 
@@ -12,12 +12,19 @@ from meshd.cli.output import Home, Json, print_fields, print_table
 from meshd.client.connection import Client, served_path
 
 HANDOVERS_SHOWN = 10
+"""Number of most recent handovers that `meshd model status` lists."""
 
 Name = Annotated[
-    str, typer.Argument(metavar="MODEL", help="Its name.", autocompletion=complete_model)
+    str,
+    typer.Argument(
+        metavar="MODEL",
+        help="Name of a served model, as listed by `meshd model ls`.",
+        autocompletion=complete_model,
+    ),
 ]
 
 _WHY = {"begun": "first", "left": "the one before left", "lost": "the one before was lost"}
+"""Text for the WHY column of `meshd model status`, by the reason code of a handover."""
 
 
 def ls(home: Home = None, json: Json = False) -> None:
@@ -29,13 +36,14 @@ def ls(home: Home = None, json: Json = False) -> None:
     if json:
         return print_json(models)
     print_table(
-        ("MODEL", "KIND", "KEEPER", "STATUS", "OVER", "NOW ON", "CLIENTS", "HAND-OVERS"),
+        ("MODEL", "KIND", "CONTROLLER", "STATUS", "OVER", "NOW ON", "CLIENTS", "HAND-OVERS"),
         [(row["name"], row["kind"], row["keeper"], *_state(row)) for row in models],
         "no models; serve one with: meshd serve MODEL --over CITY",
     )
 
 
 def _state(model: dict[str, Any]) -> tuple[object, ...]:
+    """Return the status columns of `meshd model ls`, empty if another daemon controls the model."""
     if model["status"] == "elsewhere":
         return (None,) * 5
     nodes = ", ".join(row["node_name"] for row in model["replicas"] if row["role"] == "serving")
@@ -44,14 +52,14 @@ def _state(model: dict[str, Any]) -> tuple[object, ...]:
 
 
 def status(name: Name, home: Home = None, json: Json = False) -> None:
-    """Show the replicas, clients and hand-overs of a model.
+    """Show the replicas, clients and handovers of a model.
 
     Example: meshd model status digits
     """
     model = Client(home).get(served_path(name))
     if json:
         return print_json(model)
-    fields = [("model", f"{model['name']} ({model['kind']})"), ("keeper", model["keeper"])]
+    fields = [("model", f"{model['name']} ({model['kind']})"), ("controller", model["keeper"])]
     if model["status"] == "elsewhere":
         print_fields(fields)
         return print_status(f"its replicas and clients are known at {model['keeper']}")
@@ -93,15 +101,24 @@ def _client(row: dict[str, Any]) -> tuple[object, ...]:
 
 def endpoint(
     port: Annotated[
-        int | None, typer.Option("--port", min=0, max=65_535, help="Listen here instead [7328].")
+        int | None,
+        typer.Option(
+            "--port",
+            min=0,
+            max=65_535,
+            help="Local port on which the daemon serves the API. Default: 7328.",
+        ),
     ] = None,
-    new_key: Annotated[bool, typer.Option("--new-key", help="End the old key.")] = False,
+    new_key: Annotated[
+        bool, typer.Option("--new-key", help="Generate a new API key and invalidate the old one.")
+    ] = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Print base_url and key for clients of OpenAI's protocol.
+    """Print the URL and key of the OpenAI-compatible API.
 
-    Any daemon of the mesh answers for all its language models. The key allows nothing else.
+    Any daemon can serve this API for all language models in the mesh. The key grants access to
+    nothing else.
 
     Example: meshd model endpoint
     """
@@ -112,7 +129,7 @@ def endpoint(
 
 
 def stop(name: Name, home: Home = None, json: Json = False) -> None:
-    """Stop serving a model, and unload it everywhere.
+    """Stop serving a model and unload it from all nodes.
 
     Example: meshd model stop digits
     """

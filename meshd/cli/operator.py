@@ -1,7 +1,7 @@
-"""The `meshd operator` commands: certify nodes, revoke certificates, and grant capabilities.
+"""The `meshd operator` commands, which manage node certificates and access tokens.
 
-An operator is a folder with a key, which never leaves it. A daemon is needed only to publish a
-revocation.
+An operator is the certificate authority of a mesh. It is stored as a folder with a private key,
+which never leaves that folder. A daemon is needed only to publish a revocation.
 """
 
 from __future__ import annotations
@@ -24,9 +24,10 @@ from protocols.errors import InputError, MeshError
 from protocols.types import HOUR, MINUTE, Instant, NodeId
 
 FOLDER_VARIABLE = "MESHD_OPERATOR"
+"""Environment variable that names the operator's folder if `--operator` is not given."""
 
-EARLY_NS = 5 * MINUTE
-"""A certificate is valid from this long ago, since clocks differ."""
+BACKDATE_NS = 5 * MINUTE
+"""Time by which a new certificate's validity is backdated, to allow for clock skew."""
 
 Right: TypeAlias = Literal["read", "manage", "infer"]
 _RIGHTS: dict[Right, tuple[Right, ...]] = {
@@ -34,35 +35,130 @@ _RIGHTS: dict[Right, tuple[Right, ...]] = {
     "manage": ("read", "manage"),
     "infer": ("infer",),
 }
+"""Rights that a capability carries for each access level of `meshd operator admit`."""
 
 Hours: TypeAlias = Annotated[
-    float, typer.Option("--hours", min=0.01, max=8_760, help="How long it is valid.")
+    float, typer.Option("--hours", min=0.01, max=8_760, help="Lifetime of the token, in hours.")
 ]
 Folder: TypeAlias = Annotated[
     Path | None,
-    typer.Option("--operator", help=f"The operator's folder [env {FOLDER_VARIABLE}]."),
+    typer.Option(
+        "--operator",
+        help="Folder with the operator's key, from `meshd operator init`. "
+        f"Default: ${FOLDER_VARIABLE}.",
+    ),
 ]
-At: TypeAlias = Annotated[str | None, typer.Option("--at", help="Mission time, UTC [now].")]
+At: TypeAlias = Annotated[
+    str | None,
+    typer.Option(
+        "--at",
+        help="Time to use as the present, such as 2026-06-28T12:00:00Z, for a mesh whose mission "
+        "clock differs from real time. Default: now.",
+    ),
+]
+Site: TypeAlias = Annotated[
+    str,
+    typer.Option(
+        "--site",
+        help="Satellite or ground station that the node is certified to be. Default: none.",
+    ),
+]
+Roles: TypeAlias = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--role",
+        help="Role to grant. A node with the role `elements` may publish orbital elements "
+        "for all of the operator's satellites.",
+    ),
+]
+Days: TypeAlias = Annotated[
+    float,
+    typer.Option("--days", min=0.001, max=3_650, help="Lifetime of the certificate, in days."),
+]
+CertificateFile: TypeAlias = Annotated[
+    Path | None,
+    typer.Option(
+        "--out",
+        help="File to write the certificate to. Default: NODE.cert, named after the node's id.",
+    ),
+]
+Kinds: TypeAlias = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--kind",
+        help="Allow only this kind of job: onnx, wasm or command. Can be repeated. Default: "
+        "all kinds.",
+    ),
+]
+Slots: TypeAlias = Annotated[
+    int | None,
+    typer.Option(
+        "--slots",
+        min=1,
+        help="Maximum number of shards that the holder may have running at once. Default: no "
+        "limit.",
+    ),
+]
+ClientId: TypeAlias = Annotated[
+    str | None,
+    typer.Option(
+        "--client",
+        help="Allow only the client with this libp2p peer id to use the token. Default: "
+        "anyone who holds it.",
+    ),
+]
+Narrow: TypeAlias = Annotated[
+    str | None,
+    typer.Option(
+        "--narrow",
+        help="Existing capability to restrict further with the other options, instead of "
+        "issuing a new one.",
+    ),
+]
+Signer: TypeAlias = Annotated[
+    str | None,
+    typer.Option(
+        "--signer",
+        help="Id of the operator that issued the capability given with --narrow. Lets you "
+        "restrict it without the operator's folder.",
+    ),
+]
 
 
 def folder_of(given: Path | None) -> Path:
-    """The folder given, or that of the environment. Raises InputError "no-operator"."""
+    """Return the absolute path of the operator's folder: `given`, or else $MESHD_OPERATOR.
+
+    Raises:
+        InputError: "no-operator" if neither is set.
+    """
     folder = given or os.environ.get(FOLDER_VARIABLE)
     if folder is None:
-        message = f"name the operator's folder: --operator FOLDER, or {FOLDER_VARIABLE}"
+        message = f"give the operator's folder with --operator FOLDER, or set {FOLDER_VARIABLE}"
         raise InputError("no-operator", message)
     return Path(folder).expanduser().absolute()
 
 
 def init(
-    folder: Annotated[Path, typer.Argument(help="A new folder for its key: keep it safe.")],
-    name: Annotated[str, typer.Option("--name", help="A name for it [the folder's].")] = "",
+    folder: Annotated[
+        Path, typer.Argument(help="New folder for the operator's private key. Keep it safe.")
+    ],
+    name: Annotated[
+        str, typer.Option("--name", help="Name of the operator. Default: the name of the folder.")
+    ] = "",
     satellites: Annotated[
-        str, typer.Option("--satellites", help="Names or patterns of its satellites, A,B,C.")
+        str,
+        typer.Option(
+            "--satellites",
+            help="Comma-separated names or wildcard patterns of the satellites that the operator "
+            "owns, such as 'ONE-*'.",
+        ),
     ] = "*",
     json: Json = False,
 ) -> None:
-    """Create an operator: a key, and the file that daemons trust.
+    """Create an operator: a certificate authority for nodes.
+
+    The new folder holds the operator's private key and the public file operator.toml, which you
+    pass to `meshd up --trust`.
 
     Example: meshd operator init acme --name acme --satellites 'ONE-*'
     """
@@ -83,23 +179,22 @@ def init(
 
 
 def sign(
-    node: Annotated[str, typer.Argument(help="The node's id, as `meshd id` prints it.")],
+    node: Annotated[
+        str,
+        typer.Argument(help="Id of the node to certify, as printed by `meshd id` on that node."),
+    ],
     operator: Folder = None,
-    site: Annotated[str, typer.Option("--site", help="The satellite or city that it is.")] = "",
-    role: Annotated[
-        list[str] | None,
-        typer.Option("--role", help="elements: may publish for all your satellites."),
-    ] = None,
-    days: Annotated[
-        float, typer.Option("--days", min=0.001, max=3_650, help="How long it is valid.")
-    ] = 365.0,
+    site: Site = "",
+    role: Roles = None,
+    days: Days = 365.0,
     at: At = None,
-    out: Annotated[
-        Path | None, typer.Option("--out", help="The file to write [NODE.cert].")
-    ] = None,
+    out: CertificateFile = None,
     json: Json = False,
 ) -> None:
-    """Certify that a node is yours, and which site it is.
+    """Issue a certificate for a node.
+
+    The certificate states that the node belongs to the operator and, with --site, which satellite
+    or ground station it is.
 
     Example: meshd operator sign 12D3KooW... --site iridium-1-1 --days 90
     """
@@ -109,7 +204,7 @@ def sign(
 
     node = parse_node_id(node)
     authority = CertificateAuthority.open(folder_of(operator))
-    begin = _instant(at) - EARLY_NS
+    begin = _instant(at) - BACKDATE_NS
     length = round(days * 24 * HOUR)
     record, issued = authority.certify(NodeId(node), site, tuple(role or ()), begin, length)
     path = out or Path(f"{node}.cert")
@@ -127,17 +222,21 @@ def sign(
 
 def revoke(
     which: Annotated[
-        str, typer.Argument(help="A serial number; or a node's id, for all its certificates.")
+        str,
+        typer.Argument(
+            help="Serial number of a certificate, or the id of a node to revoke all of its "
+            "certificates."
+        ),
     ],
     operator: Folder = None,
     at: At = None,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Revoke a certificate, and publish the revocation.
+    """Revoke a certificate and publish the revocation.
 
-    The daemon of this home publishes it. Without one the revocation stays in the operator's folder:
-    run the command again later.
+    The daemon at --home gossips the revocation to the mesh. If no daemon is running, the revocation
+    is only saved in the operator's folder; run the command again later to publish it.
 
     Example: meshd operator revoke 12D3KooW... --home /tmp/alice
     """
@@ -167,7 +266,7 @@ def revoke(
 
 
 def publish_records(client: Client, records: Sequence[Any]) -> None:
-    """Give signed records to a daemon, which spreads them by gossip."""
+    """Send signed records to a daemon in batches, for it to gossip to the mesh."""
     for first in range(0, len(records), RECORDS_MAX):
         encoded = [
             base64.b64encode(msgspec.msgpack.encode(record)).decode()
@@ -179,29 +278,19 @@ def publish_records(client: Client, records: Sequence[Any]) -> None:
 def grant(
     operator: Folder = None,
     hours: Hours = 24.0,
-    kind: Annotated[
-        list[str] | None, typer.Option("--kind", help="A kind of jobs; repeatable [all].")
-    ] = None,
-    slots: Annotated[
-        int | None, typer.Option("--slots", min=1, help="Shards at the same time [any number].")
-    ] = None,
-    client: Annotated[
-        str | None, typer.Option("--client", help="The client's peer id [any holder].")
-    ] = None,
-    narrow: Annotated[
-        str | None, typer.Option("--narrow", help="A capability to restrict by these bounds.")
-    ] = None,
-    signer: Annotated[
-        str | None,
-        typer.Option("--signer", help="The operator's id, for --narrow without its folder."),
-    ] = None,
+    kind: Kinds = None,
+    slots: Slots = None,
+    client: ClientId = None,
+    narrow: Narrow = None,
+    signer: Signer = None,
     at: At = None,
     json: Json = False,
 ) -> None:
-    """Print a capability to submit jobs over libp2p.
+    """Issue a token for submitting jobs over libp2p.
 
-    It covers blobs too, or restricts the capability given by --narrow. It is a secret: any holder
-    may use it, unless it names a client.
+    The token (a capability) also allows blob transfers. With --narrow, a more restricted copy of an
+    existing token is printed instead. Keep the token secret: anyone who holds it can use it, unless
+    --client binds it to one client.
 
     Example: meshd operator grant --operator acme --kind onnx --slots 8 --hours 2
     """
@@ -224,18 +313,22 @@ def grant(
 
 def admit(
     right: Annotated[
-        Right, typer.Argument(help="read: all data; manage: changes too; infer: chat alone.")
+        Right,
+        typer.Argument(
+            help="Access to grant: read (view everything), manage (view and change) or infer "
+            "(only chat with language models)."
+        ),
     ],
     operator: Folder = None,
     hours: Hours = 24.0,
     at: At = None,
     json: Json = False,
 ) -> None:
-    """Print a capability for the control API of a daemon.
+    """Issue a token for remote access to a daemon's control API.
 
-    The daemon shares it with meshd up --api HOST:PORT. The capability is a secret: its holder sets
-    MESHD_CAPABILITY to it and MESHD_DAEMON to HOST:PORT, and then uses meshd as with a daemon on
-    this machine.
+    The daemon must be started with `meshd up --api HOST:PORT`. The holder sets MESHD_CAPABILITY to
+    the token (a capability) and MESHD_DAEMON to HOST:PORT, and can then use meshd as with a local
+    daemon. Keep the token secret.
 
     Example: meshd operator admit read --operator acme --hours 8
     """
@@ -258,7 +351,7 @@ def _print_capability(token: str, until: Instant, json: bool) -> None:
 
 
 def show(operator: Folder = None, json: Json = False) -> None:
-    """Show an operator, and the certificates it signed.
+    """Show an operator and the certificates it has issued.
 
     Example: meshd operator show --operator acme
     """
@@ -305,6 +398,7 @@ def show(operator: Folder = None, json: Json = False) -> None:
 
 
 def _instant(text: str | None) -> int:
+    """Parse the value of `--at`, returning the current time if it was not given."""
     from meshd.adapters.clock import MissionClock
     from meshd.sky.timescale import parse_time
 

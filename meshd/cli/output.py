@@ -1,4 +1,4 @@
-"""What the commands share: options, errors and exit codes, tables, files and units."""
+"""Code that all commands share: common options, exit codes, tables, file output and units."""
 
 from __future__ import annotations
 
@@ -20,49 +20,90 @@ from protocols.errors import InputError, MeshError, NotFound
 Home: TypeAlias = Annotated[
     Path | None,
     typer.Option(
-        "--home", help="The daemon's folder [env MESHD_HOME; default ~/.local/share/meshd]."
+        "--home",
+        help="Home folder of the daemon, which holds its key, settings and data. Default: "
+        "$MESHD_HOME, or ~/.local/share/meshd.",
     ),
 ]
-Json: TypeAlias = Annotated[bool, typer.Option("--json", help="Print data as JSON on stdout.")]
+Json: TypeAlias = Annotated[
+    bool, typer.Option("--json", help="Print the result as JSON on stdout.")
+]
 
 Constellation: TypeAlias = Annotated[
     str | None,
-    typer.Option("--constellation", help="Offline: a preset (meshd constellations) or a code."),
+    typer.Option(
+        "--constellation",
+        help="Constellation to use offline (without a daemon): a preset from `meshd "
+        "constellations`, or a code such as D:550:53:1584/72/1.",
+    ),
 ]
 Catalog: TypeAlias = Annotated[
     list[str] | None,
     typer.Option(
         "--catalog",
-        help="Offline: a file or folder of TLE, OMM, OEM or operators' ephemerides; repeatable.",
+        help="File or folder of orbits to use offline (without a daemon): TLE, OMM, OEM or "
+        "operators' ephemerides. Can be repeated.",
     ),
 ]
 PlanFile: TypeAlias = Annotated[
-    str | None, typer.Option("--plan", help="Offline: a contact plan of ION; it needs no orbits.")
+    str | None,
+    typer.Option(
+        "--plan",
+        help="Contact plan in the format of NASA's ION, to use offline (without a daemon) "
+        "instead of orbits.",
+    ),
 ]
 Stations: TypeAlias = Annotated[
     list[str] | None,
     typer.Option(
-        "--stations", help="Ground stations: cities, NAME=LAT,LON,METRES or a CSV file; repeatable."
+        "--stations",
+        help="Ground stations: comma-separated city names, a point as NAME=LAT,LON,METRES, or a "
+        "CSV file. Can be repeated.",
     ),
 ]
 LinkRules: TypeAlias = Annotated[
     list[str] | None,
     typer.Option(
         "--link",
-        help="Offline: a link rule that replaces the default, as isl=fitted; repeatable.",
+        help="Override one link rule offline (without a daemon), as KEY=VALUE, such as "
+        "isl=fitted. Can be repeated.",
     ),
 ]
 
 
 def split_names(text: str | None) -> list[str]:
-    """The names in `A,B,C`."""
+    """Split a comma-separated list into names, dropping surrounding spaces and empty entries."""
     return [name.strip() for name in (text or "").split(",") if name.strip()]
 
 
 # --- errors ---------------------------------------------------------------------------------------
 
-OK, FAILED, USAGE, NO_DAEMON, NOT_FOUND, NO_ROUTE, JOB_FAILED, TIMED_OUT = range(8)
+OK = 0
+"""Exit code for success."""
+
+FAILED = 1
+"""Exit code for a failure that has no more specific code."""
+
+USAGE = 2
+"""Exit code for an invalid option, argument or input file."""
+
+NO_DAEMON = 3
+"""Exit code when no daemon is running."""
+
+NOT_FOUND = 4
+"""Exit code when a node, job or other named object does not exist."""
+
+NO_ROUTE = 5
+"""Exit code when there is no route to a node, or no node that can run a job."""
+
+JOB_FAILED = 6
+"""Exit code when a job failed or was cancelled."""
+
+TIMED_OUT = 7
+"""Exit code for a timeout."""
+
 INTERRUPTED = 130
+"""Exit code after Ctrl-C, by the shell convention of 128 plus the signal number."""
 
 _EXIT_OF_CODE = {
     "no-daemon": NO_DAEMON,
@@ -74,10 +115,11 @@ _EXIT_OF_CODE = {
     "time-out": TIMED_OUT,
     "dial-timeout": TIMED_OUT,
 }
+"""Exit codes for the error codes that have a specific one."""
 
 
 def exit_code(error: MeshError) -> int:
-    """By the error's code, else by its class."""
+    """Return the process exit code for an error, based on its error code or else its class."""
     if error.code in _EXIT_OF_CODE:
         return _EXIT_OF_CODE[error.code]
     if isinstance(error, NotFound):
@@ -86,9 +128,10 @@ def exit_code(error: MeshError) -> int:
 
 
 def print_error(error: MeshError, json: bool) -> int:
-    """Print an error on stderr, with `json` on stdout too; returns the exit code.
+    """Print an error on stderr and return its exit code.
 
-    It is one line, except for a job file: that has a line for each fault.
+    With `json`, the error is also printed on stdout as a JSON object. The message takes one line,
+    except that an invalid job file gets one line for each mistake.
     """
     text = f"meshd: {error.message} [{error.code}]"
     lines = text.split("\n") if error.code == "bad-job-file" else [text]
@@ -102,17 +145,27 @@ def print_error(error: MeshError, json: bool) -> int:
 
 
 TABLE_COLUMNS = 100
+"""Width, in characters, above which a table drops its empty and optional columns."""
 
 OPEN_WARNING = (
     "OPEN MODE: no operator is configured, so this daemon trusts and links to any node. For "
     "experiments only; close the mesh with --trust operator.toml (meshd operator init makes one)"
 )
+"""Warning that `meshd up` prints when no operator is configured, so that any node can join."""
 
 
 def print_table(
     head: Sequence[str], rows: Sequence[Sequence[object]], empty: str, spare: Sequence[str] = ()
 ) -> None:
-    """Rows in columns on stdout; without rows, `empty` on stderr."""
+    """Print a table on stdout, or the message `empty` on stderr if there are no rows.
+
+    Args:
+        head: The column headings.
+        rows: The cells of each row. None is shown as "-".
+        empty: The message to print in place of a table without rows.
+        spare: Headings of optional columns, which are dropped in this order if the table is too
+            wide.
+    """
     if not rows:
         print_status(empty)
         return
@@ -122,7 +175,11 @@ def print_table(
 def table_lines(
     head: Sequence[str], rows: Sequence[Sequence[object]], spare: Sequence[str] = ()
 ) -> list[str]:
-    """A table that is too wide loses its empty columns, then `spare` ones. `--json` has all."""
+    """Format a table as lines of aligned columns, starting with the headings.
+
+    A table wider than `TABLE_COLUMNS` first drops its empty columns, and then the optional columns
+    named in `spare`, one at a time until it fits. `--json` always has all the data.
+    """
     cells = [list(head), *([_cell(value) for value in row] for row in rows)]
     columns = [(column, max(map(len, column))) for column in zip(*cells, strict=True)]
     if sum(width + 2 for _, width in columns) - 2 > TABLE_COLUMNS:
@@ -135,13 +192,13 @@ def table_lines(
 
 
 def _cell(value: object) -> str:
-    """Of a node id the end, which every command takes for the whole."""
+    """Format a table cell, shortening a node id to the 8-character suffix that commands accept."""
     text = _text(value)
     return text[-8:] if re.fullmatch(r"12D3KooW\w{44}", text) else text
 
 
 def print_fields(pairs: Sequence[tuple[str, object]]) -> None:
-    """Named values on stdout, one a line."""
+    """Print name and value pairs on stdout, one per line, with the values aligned."""
     width = max(len(name) for name, _ in pairs)
     for name, value in pairs:
         print_line(f"{name.ljust(width)}  {_text(value)}")
@@ -152,7 +209,11 @@ def _text(value: object) -> str:
 
 
 def check_room(path: Path, size: int) -> None:
-    """Raises MeshError "disk-full" unless a file of this size fits there."""
+    """Check that the disk has room for a file of `size` bytes at `path`.
+
+    Raises:
+        MeshError: "disk-full" if there is not enough free space.
+    """
     path = path.expanduser()
     is_device = path.exists() and not path.is_file()
     if not is_device and (free := free_bytes(path.parent)) < size:
@@ -161,9 +222,15 @@ def check_room(path: Path, size: int) -> None:
 
 
 def write_file(path: Path, chunks: Iterable[bytes]) -> int:
-    """Write a file whole or not at all; returns its length. Raises MeshError "unwritable-file"."""
+    """Write a file atomically and return the number of bytes written.
+
+    A device or pipe, such as /dev/stdout, is written to directly.
+
+    Raises:
+        MeshError: "unwritable-file" if the file cannot be written.
+    """
     path = path.expanduser().resolve()
-    is_device = path.exists() and not path.is_file()  # a device is written to, never replaced
+    is_device = path.exists() and not path.is_file()  # A device must not be replaced by a file.
     try:
         with path.open("wb") if is_device else replacing_file(path) as file:
             return sum(file.write(chunk) for chunk in chunks)
@@ -175,6 +242,7 @@ def write_file(path: Path, chunks: Iterable[bytes]) -> int:
 
 
 def format_count(number: int, noun: str) -> str:
+    """Format a number with a noun in the singular or plural, as in "1 shard" or "3 shards"."""
     return f"{number} {noun}{'' if number == 1 else 's'}"
 
 

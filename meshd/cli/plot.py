@@ -1,6 +1,6 @@
-"""The figure of `meshd route --plot`: round trip over time, its lower bounds, and path changes.
+"""Draws the figure of `meshd route --plot`: round-trip time, lower bounds and path changes.
 
-It loads matplotlib, so a command imports this module only to draw.
+Drawing needs matplotlib, which is slow to load, so this module is imported only for `--plot`.
 """
 
 from __future__ import annotations
@@ -18,29 +18,59 @@ from meshd.sky import format_time
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
 
-INK, PAPER, FAINT = "#1b2a3a", "#ffffff", "#8a97a6"
-ROUTE, BEST, FIBRE, LIGHT, GAP = "#d1495b", "#9db4c0", "#edae49", "#2e8b7f", "#1b2a3a"
-"""Colours that colour-blind people can tell apart."""
+# These colours are chosen so that colour-blind readers can tell them apart.
+INK = "#1b2a3a"
+"""Colour of text and tick marks."""
+
+PAPER = "#ffffff"
+"""Background colour of the figure."""
+
+FAINT = "#8a97a6"
+"""Colour of the axes and the subtitle."""
+
+ROUTE = "#d1495b"
+"""Colour of the round-trip time of the selected path."""
+
+BEST = "#9db4c0"
+"""Colour of the best path, when it is drawn for comparison with a stable path."""
+
+FIBRE = "#edae49"
+"""Colour of the reference line for optical fibre along the great circle."""
+
+LIGHT = "#2e8b7f"
+"""Colour of the reference line for light in vacuum along the great circle."""
+
+GAP = "#1b2a3a"
+"""Colour that shades the periods without a path."""
 
 _SERIES = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#000000")
-"""Okabe and Ito's."""
+"""Colours for several curves in one figure, from the colour-blind-safe Okabe-Ito palette."""
 
 _DASHES = ("solid", (0, (4, 1.5)), (0, (1, 1.2)), (0, (5, 1.5, 1, 1.5)))
+"""Matplotlib line styles that distinguish curves of the same colour."""
 
 Curve: TypeAlias = tuple[str, Timeline, Timeline | None]
-"""The name of a sky, a timeline in it, and the best paths where those are others."""
+"""One curve to plot: the constellation's name, the path timeline, and a timeline to compare.
+
+The last item holds the best paths if the timeline shows stable paths, and is None otherwise.
+"""
 
 _SUFFIXES = (".png", ".svg", ".pdf")
+"""File extensions of the supported image formats."""
 
 _RULED_MAX = 40
-"""With more changes than this each is a tick without a line, which would hide the curve."""
+"""Maximum number of path changes that get a vertical line. More lines would hide the curve."""
 
 
 def draw_rtt(curves: Sequence[Curve], output: str) -> Path:
-    """Write the figure to a file. One curve has its bounds and changes; several share the axes.
+    """Plot round-trip time against time, save the figure to `output`, and return its path.
 
-    Raises InputError "bad-plot" for a suffix other than .png, .svg or .pdf, or when the file cannot
-    be written.
+    A single curve is drawn with its great-circle bounds and path changes. Several curves share one
+    set of axes.
+
+    Raises:
+        InputError: "bad-plot" if the extension is not .png, .svg or .pdf, or if the file cannot be
+            written.
     """
     path = Path(output).expanduser()
     if path.suffix.lower() not in _SUFFIXES:
@@ -66,7 +96,7 @@ def draw_rtt(curves: Sequence[Curve], output: str) -> Path:
 
 
 _LOOK: Any = {
-    "text.parse_math": False,  # names may have dollar signs
+    "text.parse_math": False,  # Dollar signs in names must not start math mode.
     "font.family": "DejaVu Sans",
     "font.size": 10.5,
     "text.color": INK,
@@ -81,9 +111,11 @@ _LOOK: Any = {
     "figure.facecolor": PAPER,
     "svg.hashsalt": "meshd",
 }
+"""Matplotlib style settings (rcParams) for the figure."""
 
 
 def _draw(axes: Any, timeline: Timeline, best: Timeline | None) -> None:
+    """Draw one timeline with its great-circle bounds, path changes and periods without a path."""
     plan = timeline.plan
     span_ns = timeline.end - timeline.start
     unit, name = _unit(span_ns)
@@ -119,11 +151,15 @@ def _draw(axes: Any, timeline: Timeline, best: Timeline | None) -> None:
 
 
 def _draw_several(axes: Any, curves: Sequence[Curve]) -> None:
-    """Where both vary, a colour stands for a pair and a kind of line for a sky."""
+    """Draw several timelines on shared axes.
+
+    If there are several endpoint pairs and several constellations, the colour identifies the pair
+    and the line style identifies the constellation.
+    """
     skies = list(dict.fromkeys(sky for sky, _, _ in curves))
     pair_count = len(curves) // len(skies)
     span_ns = max(timeline.end - timeline.start for _, timeline, _ in curves)
-    (unit, name) = _unit(span_ns)
+    unit, name = _unit(span_ns)
     first = curves[0][1]
     for number, (sky, timeline, _) in enumerate(curves):
         words = [_pair(timeline)] * (pair_count > 1) + [sky] * (len(skies) > 1)
@@ -166,7 +202,7 @@ def _change_count(timeline: Timeline) -> str:
 
 
 def _line(axes: Any, timeline: Timeline, unit: int, style: dict[str, Any]) -> float:
-    """Draw the round trip, interrupted at every change; returns the highest value."""
+    """Draw the round-trip time with a break at each path change, and return its maximum in ms."""
     samples = samples_of(
         timeline, max(100 * MILLISECOND, (timeline.end - timeline.start) // 20_000)
     )
@@ -183,7 +219,7 @@ def _bound(axes: Any, value_ms: float, colour: str, label: str) -> None:
 
 
 def _changes(axes: Any, timeline: Timeline, unit: int) -> None:
-    """A tick above the figure for every change."""
+    """Mark each path change with a tick at the top, and with a vertical line if there are few."""
     at = [(interval.begin - timeline.start) / unit for interval in timeline.intervals[1:]]
     frame = axes.get_xaxis_transform()
     if len(at) <= _RULED_MAX:
@@ -192,6 +228,7 @@ def _changes(axes: Any, timeline: Timeline, unit: int) -> None:
 
 
 def _gaps(axes: Any, timeline: Timeline, unit: int) -> None:
+    """Shade the periods in which there is no path."""
     label: str | None = "no path"
     for interval in timeline.intervals:
         if not interval.path:

@@ -1,7 +1,7 @@
-"""The `meshd region` commands: the satellites over a place, and services that stay there.
+"""The `meshd region` commands, which list the satellites over a place and run services there.
 
-A service is a program that runs in turns on the satellites over a region. When a satellite leaves,
-it hands the state of the last turn to the next one.
+A service is a stateful program that runs periodically on a satellite over a region. Each run is
+called a turn. When the satellite leaves the region, it passes the latest state to its successor.
 """
 
 from __future__ import annotations
@@ -28,18 +28,63 @@ from meshd.client.connection import Client
 from meshd.client.upload import upload
 from protocols.errors import InputError
 
-PLACE_HELP = "A city, or a point: 50.1,-20.3 or 33.9S,18.4E."
+PLACE_HELP = "Centre of the region: a city, or LAT,LON such as 50.1,-20.3 or 33.9S,18.4E."
+"""Help text shared by the PLACE argument and the `--place` option."""
 
-Radius = Annotated[float, typer.Option("--radius-km", help="Radius of the region.")]
-Speed = Annotated[float, typer.Option("--speed-km-h", help="For a place that moves, as a ship.")]
+Radius = Annotated[
+    float, typer.Option("--radius-km", help="Radius of the region around the place, in km.")
+]
+Speed = Annotated[
+    float, typer.Option("--speed-km-h", help="Speed of a moving place, such as a ship, in km/h.")
+]
 Heading = Annotated[
-    float, typer.Option("--heading-deg", help="Its direction, clockwise from north.")
+    float,
+    typer.Option(
+        "--heading-deg", help="Heading of a moving place, in degrees clockwise from north."
+    ),
 ]
 Name = Annotated[
     str,
-    typer.Argument(
-        metavar="NAME", help="The name of the service.", autocompletion=complete_service
+    typer.Argument(metavar="NAME", help="Name of the service.", autocompletion=complete_service),
+]
+Span = Annotated[
+    str, typer.Option("--for", help="Length of the period to show, such as 10m or 2h.")
+]
+Start = Annotated[
+    str | None,
+    typer.Option(
+        "--at",
+        help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Only with "
+        "--constellation or --catalog. Default: now.",
     ),
+]
+Command = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="[-- COMMAND...]",
+        help="Program to run in each turn and its arguments, after a double dash.",
+    ),
+]
+Kind = Annotated[
+    str,
+    typer.Option(
+        "--kind",
+        help="Kind of program: command (a native program) or wasm (the WebAssembly module "
+        "given with --model).",
+    ),
+]
+Module = Annotated[
+    Path | None, typer.Option("--model", help="WebAssembly module to run with --kind wasm.")
+]
+Interval = Annotated[
+    str,
+    typer.Option(
+        "--every", help="Interval between two runs (turns) of the program, such as 500ms or 1m."
+    ),
+]
+Estimate = Annotated[
+    float,
+    typer.Option("--estimate-s", help="Expected duration of one run of the program, in seconds."),
 ]
 
 
@@ -48,20 +93,22 @@ def show(
     radius_km: Radius = 1_000.0,
     speed_km_h: Speed = 0.0,
     heading_deg: Heading = 0.0,
-    span: Annotated[str, typer.Option("--for", help="How far ahead, as 10m or 2h.")] = "1h",
-    start: Annotated[str | None, typer.Option("--at", help="Offline: TIME or +20m [now].")] = None,
+    span: Span = "1h",
+    start: Start = None,
     constellation: Constellation = None,
     catalog: Catalog = None,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Show the satellites over a region, now and next.
+    """List the satellites over a region, now and upcoming.
+
+    With --constellation or --catalog, no daemon is needed.
 
     Example: meshd region show London --constellation starlink-1 --for 10m
     """
     if constellation or catalog:
         from meshd.adapters.sky_files import check_memory
-        from meshd.offline import OfflineSource  # numpy: 150 ms
+        from meshd.offline import OfflineSource  # imports NumPy (150 ms)
         from meshd.routing.region import RegionQuery, region_coverage
 
         context = OfflineSource(constellation, catalog).open(())
@@ -111,7 +158,7 @@ def _print_region(answer: dict[str, Any]) -> None:
 
 
 def _nearest(row: dict[str, Any]) -> str:
-    """The satellite that a client at the centre of a region links to."""
+    """Describe the satellite that a client at the centre of the region would link to."""
     if row["satellite"] is None:
         return "no satellite is in sight"
     return f"{row['satellite']}{'' if row['inside'] else ' (outside the region)'}"
@@ -119,43 +166,38 @@ def _nearest(row: dict[str, Any]) -> str:
 
 def run(
     name: Name,
-    command: Annotated[
-        list[str] | None, typer.Argument(metavar="[-- COMMAND...]", help="The program of a turn.")
-    ] = None,
+    command: Command = None,
     place: Annotated[str, typer.Option("--place", help=PLACE_HELP)] = "",
     radius_km: Radius = 1_000.0,
     speed_km_h: Speed = 0.0,
     heading_deg: Heading = 0.0,
-    kind: Annotated[str, typer.Option("--kind", help="wasm or command.")] = "command",
-    model: Annotated[Path | None, typer.Option("--model", help="The WebAssembly module.")] = None,
-    every: Annotated[
-        str, typer.Option("--every", help="Time from turn to turn, as 500ms or 1m.")
-    ] = "10s",
-    estimate_s: Annotated[
-        float, typer.Option("--estimate-s", help="Expected run time of a turn.")
-    ] = 1.0,
+    kind: Kind = "command",
+    model: Module = None,
+    every: Interval = "10s",
+    estimate_s: Estimate = 1.0,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Run a service on the satellites over a place.
+    """Run a stateful service on the satellites over a place.
 
-    It is a program that runs in turns. A turn reads the last state from stdin and writes the next
-    one to stdout; a satellite that leaves hands the state to the next.
+    The program runs periodically, and each run is called a turn. A turn reads the previous state
+    from stdin and writes the new state to stdout. When a satellite leaves the region, it passes the
+    state to its successor. --place is required.
 
     Example: meshd region run count --place London -- sh -c 'read n; echo $((n + 1))'
     """
-    from meshd.sky.timescale import parse_duration  # with numpy
+    from meshd.sky.timescale import parse_duration  # imports NumPy
     from protocols.types import SECOND
 
     if not place:
-        raise InputError("usage", "name the place it stays over, as --place London")
+        raise InputError("usage", "say where the service should run, such as --place London")
     motion = {"radius_km": radius_km, "speed_km_h": speed_km_h, "heading_deg": heading_deg}
     work = {"kind": kind, "command": command or [], "estimate_s": estimate_s}
     if model is not None:
         work["model"] = str(model.absolute())
     client = Client(home)
     every_s = parse_duration(every) / SECOND
-    client.get("/v1/id")  # without a daemon this fails before any file is read
+    client.get("/v1/id")  # Fail before reading any files if no daemon is running.
     spec = _turn(name, work, place, motion, client)
     answer = client.post("/v1/services", service=name, spec=spec, every_s=every_s)
     if json:
@@ -167,7 +209,10 @@ def run(
 def _turn(
     name: str, work: dict[str, Any], place: str, motion: dict[str, float], client: Client
 ) -> dict[str, Any]:
-    """One turn as a job, checked like a job file; its program goes into the daemon's store."""
+    """Return the job specification for one turn of a service, after uploading its program.
+
+    The options are validated in the same way as a job file.
+    """
     from meshd.jobfiles import build, read
     from meshd.jobfiles.parser import JobDocument
     from meshd.sky.places import point_of
@@ -181,7 +226,7 @@ def _turn(
 
 
 def ls(home: Home = None, json: Json = False) -> None:
-    """List the services that this daemon runs.
+    """List the services that this daemon manages.
 
     Example: meshd region ls
     """
@@ -218,7 +263,7 @@ def _brief(text: str | None) -> str | None:
 
 
 def status(name: Name, home: Home = None, json: Json = False) -> None:
-    """Show one service, and every satellite that ran it.
+    """Show a service's state and the satellites that ran it.
 
     Example: meshd region status count
     """
@@ -263,6 +308,7 @@ _WHY = {
     "left": "the satellite before left the region",
     "restarted": "this daemon restarted",
 }
+"""Text for the WHY column of `meshd region status`, by the reason a satellite took over."""
 
 
 def _path(name: str) -> str:
@@ -271,11 +317,18 @@ def _path(name: str) -> str:
 
 def ask(
     name: Name,
-    text: Annotated[str, typer.Argument(metavar="TEXT", help="The last argument of a turn.")],
+    text: Annotated[
+        str,
+        typer.Argument(
+            metavar="TEXT", help="Text to append to the program's arguments for this run."
+        ),
+    ],
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Run a turn with one more argument, and print its state.
+    """Run a service's program once with an extra argument.
+
+    The command prints the state that this run produces.
 
     Example: meshd region ask count 5
     """
@@ -287,7 +340,7 @@ def ask(
 
 
 def stop(name: Name, home: Home = None, json: Json = False) -> None:
-    """Stop a service; this daemon keeps its last state.
+    """Stop a service. This daemon keeps its last state.
 
     Example: meshd region stop count
     """

@@ -1,7 +1,7 @@
-"""The `meshd route` and `table` commands: paths between two nodes, and the next hop to every node.
+"""The `meshd route` and `meshd table` commands, which show paths and the routing table.
 
-A route is answered by a daemon, or offline from a sky or a contact plan (`offline.py`). Both give
-the same JSON, which the functions below print for people.
+A route is computed either by a daemon, or offline from a constellation or contact plan
+(`meshd/offline.py`). Both produce the same JSON, which this module formats as text.
 """
 
 from __future__ import annotations
@@ -34,66 +34,134 @@ from meshd.intake.places import split_places
 from protocols.errors import InputError
 
 Place = Annotated[
-    str, typer.Argument(help="A node, a site, a city or 67.88,21.07.", autocompletion=complete_node)
+    str,
+    typer.Argument(
+        help="Endpoint of the route: a node, a satellite, a city, or LAT,LON such as 67.88,21.07.",
+        autocompletion=complete_node,
+    ),
 ]
 MorePlaces = Annotated[
     list[str] | None,
-    typer.Argument(metavar="[SOURCE TARGET]...", help="More pairs.", autocompletion=complete_node),
+    typer.Argument(
+        metavar="[SOURCE TARGET]...",
+        help="Further pairs of endpoints to find routes for.",
+        autocompletion=complete_node,
+    ),
 ]
 Constellations = Annotated[
     list[str] | None,
     typer.Option(
-        "--constellation", help="Offline: a preset (meshd constellations) or a code; repeatable."
+        "--constellation",
+        help="Constellation to use offline (without a daemon): a preset from `meshd "
+        "constellations`, or a code such as D:550:53:1584/72/1. Repeat the option to compare "
+        "several.",
     ),
 ]
 Csv = Annotated[
-    bool, typer.Option("--csv", help="Print CSV: a row for each path, or for each --step.")
+    bool,
+    typer.Option(
+        "--csv", help="Print CSV, with one row per path, or one row per sample with --step."
+    ),
 ]
-At = Annotated[str | None, typer.Option("--at", help="TIME or +20m [now].")]
+At = Annotated[
+    str | None,
+    typer.Option(
+        "--at",
+        help="Departure time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Default: now.",
+    ),
+]
 Span = Annotated[
-    str | None, typer.Option("--timeline", help="List every change of the path over 200s, 1h...")
+    str | None,
+    typer.Option(
+        "--timeline",
+        help="List every change of the path during a period of this length, such as 200s or 1h.",
+    ),
 ]
 Step = Annotated[
-    str | None, typer.Option("--step", help="With --timeline: sample it every 100ms, 1s... [exact]")
+    str | None,
+    typer.Option(
+        "--step",
+        help="Sample the --timeline at this interval, such as 100ms or 1s. Default: the exact "
+        "time of each change.",
+    ),
 ]
 Objective = Annotated[
-    str, typer.Option("--by", help="What is minimal: delay, hops or energy; over time also stable.")
+    str,
+    typer.Option(
+        "--by",
+        help="Quantity to minimise: delay, hops or energy. With --timeline, `stable` avoids path "
+        "changes (see --stay).",
+    ),
 ]
 Stay = Annotated[
     float,
-    typer.Option("--stay", help="--by stable: percent by which a kept path may be longer."),
+    typer.Option(
+        "--stay",
+        help="Percentage by which the current path may be longer than the best one before --by "
+        "stable switches paths.",
+    ),
 ]
 Count = Annotated[
-    int, typer.Option("--k", help="Number of disjoint paths, shortest in total, not each alone.")
+    int,
+    typer.Option(
+        "--k",
+        help="Number of disjoint paths to find. Their total length is minimised, so the single "
+        "shortest path may not be among them.",
+    ),
 ]
 Disjoint = Annotated[
-    str, typer.Option("--disjoint", help="What the paths do not share: nodes or links.")
+    str,
+    typer.Option("--disjoint", help="Resource that the --k paths must not share: nodes or links."),
 ]
 Size = Annotated[
     str | None,
-    typer.Option("--size", help="Predict when 10GB, 64MiB... arrive over contacts that fit them."),
+    typer.Option(
+        "--size",
+        help="Predict when a transfer of this size, such as 10GB or 64MiB, arrives, using only "
+        "contacts that last long enough to carry it.",
+    ),
 ]
 Explain = Annotated[
     bool,
-    typer.Option("--explain", help="Show contacts, waits, the next best path, and links not used."),
+    typer.Option(
+        "--explain",
+        help="Show the contacts on the path, waiting times, the next best path, and why "
+        "shorter links are not used.",
+    ),
 ]
 Plot = Annotated[
-    str | None, typer.Option("--plot", help="Offline: draw the round trip over time in out.png.")
+    str | None,
+    typer.Option(
+        "--plot",
+        help="Plot the round-trip time over the --timeline (1h if not given) to this .png, .svg "
+        "or .pdf file. Offline only.",
+    ),
 ]
 Isl = Annotated[
     str | None,
-    typer.Option("--isl", help="Offline: plus-grid, fitted, nearest or FILE.py:FUNCTION."),
+    typer.Option(
+        "--isl",
+        help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, or your "
+        "own as FILE.py:FUNCTION. Offline only. Default: depends on the constellation.",
+    ),
 ]
 Routing = Annotated[
-    str | None, typer.Option("--routing", help="Offline: a rule of your own, FILE.py:FUNCTION.")
+    str | None,
+    typer.Option(
+        "--routing",
+        help="Python function to use as the routing rule, as FILE.py:FUNCTION. Offline only.",
+    ),
 ]
 
 
 QUERY = ("at", "timeline", "step", "by", "stay_percent", "k", "disjoint", "explain", "size")
-"""The parameters of `route` that daemons and skies answer alike."""
+"""Parameters of `meshd route` that work both with a daemon and offline."""
 
 OFFLINE_OPTIONS = ("plot", "stations", "isl", "routing")
-OFFLINE_ONLY = "works offline: add --constellation, --catalog or --plan"
+"""Options of `meshd route` that are rejected when a daemon computes the route."""
+
+OFFLINE_ONLY = "only works offline: add --constellation, --catalog or --plan"
+"""End of the error message for an option that only works offline."""
 
 
 def route(
@@ -122,11 +190,13 @@ def route(
     json: Json = False,
     csv: Csv = False,
 ) -> None:
-    """Find the path between two nodes, or two places of a sky.
+    """Find the best path between two nodes or places.
 
-    A daemon answers from its plan, without the links and nodes that it knows to be down. Energy is
-    1 for each hop, and (range / 2,000 km)^2 for sending over it. A stable path is kept while it is
-    open and at most --stay percent longer than the best.
+    With --constellation, --catalog or --plan, the path is computed offline. Otherwise the daemon
+    computes it from its contact plan, avoiding links and nodes that it knows to be down.
+
+    With --by energy, each hop costs 1 + (range / 2,000 km)^2. With --by stable, a path is kept
+    while all its links are up and it is at most --stay percent longer than the best path.
 
     Example: meshd route London Sydney --constellation starlink-1 --timeline 1h --plot rtt.png
 
@@ -136,7 +206,7 @@ def route(
     """
     pairs = _pairs((source, target, *(more or ())))
     if csv and json:
-        raise InputError("usage", "give --csv or --json")
+        raise InputError("usage", "--csv and --json cannot be combined")
     if constellations or catalog or plan:
         answers = _offline_answers(pairs, context.params)
     else:
@@ -161,7 +231,7 @@ def _daemon_answers(pairs: list[tuple[str, str]], options: dict[str, Any]) -> li
 
 
 def _offline_answers(pairs: list[tuple[str, str]], options: dict[str, Any]) -> list[dict[str, Any]]:
-    from meshd.offline import OfflineSource, offline_routes  # numpy and kernels
+    from meshd.offline import OfflineSource, offline_routes  # imports NumPy and the kernels
     from meshd.routing.query import RouteQuery, samples_json
     from meshd.sky import parse_duration
 
@@ -176,7 +246,7 @@ def _offline_answers(pairs: list[tuple[str, str]], options: dict[str, Any]) -> l
     sources = [OfflineSource(name, *others) for name in names]
     found = offline_routes(pairs, split_places(options["stations"]), sources, query)
     if plot:
-        from meshd.cli.plot import draw_rtt  # matplotlib: 0.5 s
+        from meshd.cli.plot import draw_rtt  # imports matplotlib (0.5 s)
 
         curves = [(answer["sky"], each.shown, each.best) for answer, each in found if each]
         found[-1].answer["plot"] = str(draw_rtt(curves, plot))
@@ -187,6 +257,7 @@ def _offline_answers(pairs: list[tuple[str, str]], options: dict[str, Any]) -> l
 
 
 def _conclude(answers: list[dict[str, Any]], options: dict[str, Any]) -> None:
+    """Print the routes as CSV, JSON or text, and exit with `NO_ROUTE` if one was not found."""
     if options["csv"]:
         print_bytes(as_csv(answers))
     elif options["json"] and len(answers) == 1:
@@ -264,7 +335,7 @@ def _print_transfer(transfer: dict[str, Any]) -> None:
 
 
 def print_alternatives(answer: dict[str, Any], k: int) -> None:
-    """The disjoint paths of an answer, of which `k` were asked for."""
+    """Print the disjoint paths of a route, and say so if fewer than the requested `k` exist."""
     rows = answer["alternatives"]
     shared = "satellite" if answer["disjoint"] == "nodes" else "link"
     if len(rows) < k:
@@ -328,10 +399,11 @@ def _print_explanation(explanation: dict[str, Any]) -> None:
 
 
 PATH_SHOWN_MAX = 8
+"""Maximum number of nodes in a path that is printed without abbreviation."""
 
 
 def _short_path(names: list[str]) -> str:
-    """A path, with the middle left out of a long one."""
+    """Format a path as "a > b > c", leaving out the middle of a long one."""
     if len(names) > PATH_SHOWN_MAX:
         names = [*names[:3], f"... {len(names) - 6} more ...", *names[-3:]]
     return " > ".join(names)
@@ -358,14 +430,14 @@ def _print_timeline(answer: dict[str, Any]) -> None:
 
 
 def _change_ms(first: float | None, last: float | None) -> str:
-    """A round trip at the beginning and the end of an interval."""
+    """Format the round-trip times at the start and end of an interval, as one value if equal."""
     if first is None or last is None:
         return "-"
     return f"{first:.2f} ms" if abs(first - last) < 0.005 else f"{first:.2f} to {last:.2f} ms"
 
 
 def _via(names: list[str]) -> str:
-    """The first and the last site between the ends."""
+    """Format the first and last relay of a path, without its endpoints."""
     between = names[1:-1]
     if not names:
         return "no path"
@@ -401,10 +473,10 @@ def _timeline_summary(answer: dict[str, Any]) -> list[tuple[str, object]]:
 
 
 def table(home: Home = None, json: Json = False) -> None:
-    """List the next hop to every node.
+    """Show the routing table: the next hop to every node.
 
-    Also how long a packet sent now is held for a contact, and how long it takes. Links and nodes
-    that are known to be down are left out.
+    HOLD is the time that a packet sent now would wait for a contact, and ONE WAY is its travel
+    time. Routes avoid links and nodes that are known to be down.
 
     Example: meshd table
     """

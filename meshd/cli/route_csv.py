@@ -1,4 +1,4 @@
-"""`meshd route --csv`: answers as one tidy table, for pandas, R and spreadsheets."""
+"""Formats the output of `meshd route --csv` as one table for pandas, R or a spreadsheet."""
 
 from __future__ import annotations
 
@@ -13,12 +13,15 @@ COLUMNS = (
     *("sky", "from", "to", "at", "after_s", "for_s"),
     *("rtt_ms", "rtt_end_ms", "hops", "path"),
 )
+"""Column headings of `meshd route --csv`."""
 
 
 def as_csv(answers: Iterable[dict[str, Any]]) -> bytes:
-    """A row for each sample of a timeline, else for each of its paths, or one for an instant.
+    """Format route results as CSV.
 
-    Where there is no path, the round trips, `hops` and `path` are empty.
+    A timeline has one row per sample if it was sampled, and otherwise one row per path. A route at
+    a single instant has one row. If there is no path, the round-trip times, `hops` and `path` are
+    empty.
     """
     text = io.StringIO()
     writer = csv.writer(text, lineterminator="\n")

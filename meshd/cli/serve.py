@@ -1,4 +1,4 @@
-"""`meshd serve`: keeps a model loaded where its clients are nearest."""
+"""The `meshd serve` command, which keeps a model loaded on the nodes nearest to its clients."""
 
 from __future__ import annotations
 
@@ -30,44 +30,112 @@ if TYPE_CHECKING:
     from meshd.models.package import ModelPackage
 
 EVERYWHERE = "everywhere"
+"""Value of `--over` that serves the model over each client instead of over fixed places."""
+
 POLL_S = 0.2
+"""Seconds between status requests while waiting for the model to load."""
 
 UNPLACED_S = 10.0
-"""How long the command waits while no node takes the model."""
+"""Seconds after which `meshd serve` gives up if no node is loading the model."""
 
 Model = Annotated[
     str,
     typer.Argument(
-        metavar="MODEL", help="An .onnx file; or a language model: its folder, or its hub name."
+        metavar="MODEL",
+        help="Model to serve: an .onnx file, or a language model as a folder or a Hugging Face "
+        "name (OWNER/MODEL).",
     ),
 ]
 Over = Annotated[
     list[str] | None,
-    typer.Option("--over", help="A city or a point; repeatable [everywhere: over each client]."),
+    typer.Option(
+        "--over",
+        help="City or LAT,LON point over which to keep the model loaded. Can be repeated. "
+        "Default: everywhere, which means over each client.",
+    ),
 ]
-On = Annotated[str, typer.Option("--on", help="Instead: these nodes alone, as A,B,C.")]
-Name = Annotated[str, typer.Option("--name", help="What clients call it [its file's name].")]
+On = Annotated[
+    str,
+    typer.Option(
+        "--on",
+        help="Load the model only on these nodes, comma-separated and in order of preference.",
+    ),
+]
+Name = Annotated[
+    str,
+    typer.Option(
+        "--name",
+        help="Name by which clients request the model. Default: the name of its file or folder.",
+    ),
+]
 Radius = Annotated[
-    float | None, typer.Option("--radius-km", help="Satellites within this [all in view].")
+    float | None,
+    typer.Option(
+        "--radius-km",
+        help="Use only satellites within this distance of the place, in km. Default: any "
+        "satellite in view.",
+    ),
 ]
-Replicas = Annotated[int, typer.Option("--replicas", min=1, max=16, help="Of a place, at least.")]
+Replicas = Annotated[
+    int,
+    typer.Option("--replicas", min=1, max=16, help="Minimum number of replicas for each place."),
+]
 ReplicasMax = Annotated[
-    int, typer.Option("--replicas-max", min=1, max=16, help="Of a place, under load.")
+    int,
+    typer.Option(
+        "--replicas-max",
+        min=1,
+        max=16,
+        help="Maximum number of replicas for each place when scaling up under load.",
+    ),
 ]
 Quota = Annotated[
-    float, typer.Option("--quota", min=0, help="Requests a second of each client; 0: any.")
+    float,
+    typer.Option(
+        "--quota",
+        min=0,
+        help="Rate limit for each client daemon at each replica, in requests per second; 0 means "
+        "no limit.",
+    ),
 ]
 Stages = Annotated[
-    int | None, typer.Option("--stages", min=1, help="Cut a language model into so many [by size].")
+    int | None,
+    typer.Option(
+        "--stages",
+        min=1,
+        help="Number of pipeline stages to split a language model into. Default: enough to keep "
+        "each stage near 512 MB.",
+    ),
 ]
-Bits = Annotated[Literal["4", "8", "32"] | None, typer.Option("--bits", help="Of its weights [8].")]
+Bits = Annotated[
+    Literal["4", "8", "32"] | None,
+    typer.Option(
+        "--bits",
+        help="Bits per weight of a language model: 4 or 8 to quantise it, 32 for full precision. "
+        "Default: 8.",
+    ),
+]
 Context = Annotated[
-    int | None, typer.Option("--context", min=2, help="Its tokens of prompt and answer [2048].")
+    int | None,
+    typer.Option(
+        "--context",
+        min=2,
+        help="Context length of a language model (prompt plus response), in tokens. Default: "
+        "2048, or the model's maximum if that is lower.",
+    ),
 ]
 Memory = Annotated[
-    int | None, typer.Option("--memory-mb", min=1, help="Limit of a replica [by size].")
+    int | None,
+    typer.Option(
+        "--memory-mb",
+        min=1,
+        help="Memory limit for each replica, in MB. Default: estimated from the size of the model.",
+    ),
 ]
-Wait = Annotated[bool, typer.Option("--wait/--no-wait", help="Return once it is loaded.")]
+Wait = Annotated[
+    bool,
+    typer.Option("--wait/--no-wait", help="Wait until the model is loaded and ready for requests."),
+]
 
 
 def serve(
@@ -89,18 +157,21 @@ def serve(
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Keep a model loaded on the satellites over a place.
+    """Serve a model from the satellites over a place.
 
-    The next satellite is made ready before the present one leaves. It stays served until: meshd
-    model stop NAME. A language model answers by OpenAI's protocol, at the base_url printed.
+    The model is loaded on the next satellite before the current one moves out of range, and stays
+    served until `meshd model stop NAME`. Send requests with `meshd infer`. A language model also
+    has an OpenAI-compatible API at the base_url that is printed.
 
     Example: meshd serve digits.onnx --over London
     """
     client = Client(home)
     source = Path(model).expanduser()
     places = [place for place in over or () if place.lower() != EVERYWHERE]
-    if (places and len(places) < len(over or ())) or (speed_km_h and not places):
-        raise InputError("usage", "name places with --over, or none; a course needs its start")
+    if places and len(places) < len(over or ()):
+        raise InputError("usage", "--over everywhere cannot be combined with other places")
+    if speed_km_h and not places:
+        raise InputError("usage", "--speed-km-h needs a starting point: add --over PLACE")
     own_name = Path(os.path.normpath(source.absolute())).name.removesuffix(".onnx")
     request = {"name": name or own_name, "over": places, "on": split_names(on), "quota_hz": quota}
     request |= {"radius_km": radius_km, "speed_km_h": speed_km_h, "heading_deg": heading_deg}
@@ -109,7 +180,7 @@ def serve(
     with tempfile.TemporaryDirectory(prefix="meshd-") as scratch:
         package = package_model(model, Path(scratch), stages, bits, context)
         if package.fields["kind"] == "chat" and replicas > 1:
-            raise InputError("usage", "a language model has one chain of stages over each place")
+            raise InputError("usage", "--replicas must be 1 for a language model")
         with TransferProgress() as progress:
             upload(client, package.blobs, progress.advance)
     request |= package.fields | ({"memory_mb": memory_mb} if memory_mb else {})
@@ -124,12 +195,23 @@ def package_model(
     bits: str | None = None,
     context: int | None = None,
 ) -> ModelPackage:
-    """The blobs of a file, a folder or a name at the hub."""
+    """Convert a model into blobs that are ready to upload, and print a summary.
+
+    Args:
+        model: An .onnx file, or the folder or Hugging Face name of a language model.
+        scratch: Folder for the generated stage files. It must exist until they are uploaded.
+        stages: Number of pipeline stages of a language model, or None to choose by size.
+        bits: Bits per weight of a language model, or None for 8.
+        context: Context length of a language model in tokens, or None for the default.
+
+    Raises:
+        InputError: If the model cannot be found, or an option does not apply to it.
+    """
     from meshd.models.package import package_decoder, package_onnx
 
     path = Path(model).expanduser()
     if path.is_file() and path.suffix in (".safetensors", ".json"):
-        raise InputError("bad-model", f"name the folder of a language model: {path.parent}")
+        raise InputError("bad-model", f"for a language model, give its folder: {path.parent}")
     if path.is_file() or (path.suffix == ".onnx" and not path.is_dir()):
         if stages or bits or context:
             raise InputError("usage", "--stages, --bits and --context are for language models")
@@ -157,14 +239,14 @@ def _download(model: str) -> Path:
     from meshd.models.checkpoint import download, is_hub_name
 
     if not is_hub_name(model):
-        message = f"{model} is no file, no folder, and no name at the hub (OWNER/MODEL)"
+        message = f"{model} is not a file, a folder or a Hugging Face name (OWNER/MODEL)"
         raise InputError("missing-file", message)
     with working(f"downloading {model}"):
         return download(model)
 
 
 def _wait_or_stop(client: Client, answer: dict[str, Any]) -> dict[str, Any]:
-    """A model is not left behind by a command that fails, or is interrupted."""
+    """Wait until the model is loaded, and stop serving it if the wait fails or is interrupted."""
     try:
         return _wait_until_loaded(client, answer)
     except (KeyboardInterrupt, MeshError):
@@ -174,7 +256,11 @@ def _wait_or_stop(client: Client, answer: dict[str, Any]) -> dict[str, Any]:
 
 
 def _wait_until_loaded(client: Client, answer: dict[str, Any]) -> dict[str, Any]:
-    """With its spares, or until those fail."""
+    """Poll until the model is ready and its standbys have loaded or failed; return its status.
+
+    Raises:
+        MeshError: If the model is invalid or exceeds its memory limit, or if no node loads it.
+    """
     path = served_path(answer["name"])
     began = time.monotonic()
     with ProgressLine() as progress:

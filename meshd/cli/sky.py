@@ -1,6 +1,6 @@
-"""The commands about the sky: links, elements and constellations.
+"""Commands about orbits and contacts: `meshd links`, `elements` and `constellations`.
 
-`links` answers from a daemon, or offline from a sky or a contact plan.
+`links` either asks a daemon, or works offline from a constellation or a contact plan.
 """
 
 from __future__ import annotations
@@ -37,18 +37,33 @@ if TYPE_CHECKING:
     from meshd.sky.presets import Constellation as Preset
     from meshd.sky.walker import Shell
 
+Start = Annotated[
+    str | None,
+    typer.Option(
+        "--from",
+        help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Default: now.",
+    ),
+]
+Span = Annotated[
+    str | None,
+    typer.Option(
+        "--for", help="Length of the period to list, such as 90s, 20m or 2h. Default: 20m."
+    ),
+]
+
 
 def links(
     node: Annotated[
         str | None,
         typer.Argument(
-            metavar="[NODE]", help="A node or a site [this node].", autocompletion=complete_node
+            metavar="[NODE]",
+            help="Node, satellite or city whose contacts are listed. Required offline. Default: "
+            "this node.",
+            autocompletion=complete_node,
         ),
     ] = None,
-    start: Annotated[str | None, typer.Option("--from", help="TIME or +20m [now].")] = None,
-    duration: Annotated[
-        str | None, typer.Option("--for", help="How long, as 90s, 20m or 2h [20m].")
-    ] = None,
+    start: Start = None,
+    duration: Span = None,
     stations: Stations = None,
     constellation: Constellation = None,
     catalog: Catalog = None,
@@ -57,7 +72,9 @@ def links(
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """List the predicted contacts of a node.
+    """List the predicted contacts (link windows) of a node.
+
+    With --constellation, --catalog or --plan, no daemon is needed.
 
     Example: meshd links --for 2h
 
@@ -67,7 +84,7 @@ def links(
         from meshd.offline import OfflineSource, offline_links
 
         if node is None:
-            raise InputError("usage", "offline, name the satellite or city: meshd links NODE ...")
+            raise InputError("usage", "NODE is required offline: give a satellite or a city")
         source = OfflineSource(constellation, catalog, plan, link)
         answer = offline_links((node, *split_places(stations)), source, start, duration)
     else:
@@ -99,7 +116,7 @@ def _print_links(answer: dict[str, Any]) -> None:
 
 
 def _link_state(row: dict[str, Any]) -> str:
-    """Whether a contact is open now and, where a daemon answers, whether its link is up."""
+    """Return a contact's NOW column: "-" if closed, else "up" or "not up", or "open" offline."""
     if not row["open"]:
         return "-"
     return "open" if row["up"] is None else "up" if row["up"] else "not up"
@@ -108,41 +125,65 @@ def _link_state(row: dict[str, Any]) -> str:
 # --- meshd elements -------------------------------------------------------------------------------
 
 REFUSED_SHOWN = 5
+"""Maximum number of rejected element sets for which `meshd elements` prints a warning."""
+
+ElementFiles = Annotated[
+    list[str] | None,
+    typer.Argument(
+        metavar="[FILE]...",
+        help="Files of orbital elements, in TLE or OMM format. Without files, list the "
+        "updates that are pending.",
+    ),
+]
+EffectiveAt = Annotated[
+    str | None,
+    typer.Option(
+        "--at",
+        help="Time at which the elements take effect, such as 2026-06-28T12:10:00Z. It must "
+        "be a multiple of ten minutes, and the same on all nodes.",
+    ),
+]
+Publish = Annotated[
+    bool,
+    typer.Option(
+        "--publish",
+        help="Sign the elements with this node's key and gossip them to the whole mesh.",
+    ),
+]
+OperatorFolder = Annotated[
+    Path | None,
+    typer.Option(
+        "--operator",
+        help="Sign the elements with the key in this operator folder and gossip them to the "
+        "whole mesh.",
+    ),
+]
 
 
 def elements(
-    files: Annotated[
-        list[str] | None,
-        typer.Argument(metavar="[FILE]...", help="TLE or OMM [show the elements that wait]."),
-    ] = None,
-    at: Annotated[
-        str | None,
-        typer.Option("--at", help="TIME on a whole ten minutes, the same for all nodes."),
-    ] = None,
-    publish: Annotated[
-        bool, typer.Option("--publish", help="Send them to the whole mesh, signed by this node.")
-    ] = False,
-    operator: Annotated[
-        Path | None,
-        typer.Option("--operator", help="Publish them signed by the operator in FOLDER."),
-    ] = None,
+    files: ElementFiles = None,
+    at: EffectiveAt = None,
+    publish: Publish = False,
+    operator: OperatorFolder = None,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Load newer elements of the satellites.
+    """Update the orbital elements of the satellites.
 
-    They take effect at a given time, when the plan computed from them replaces the current one; a
-    restart keeps them. Without --publish, load the same files for the same time on all nodes of a
-    mesh: nodes with different elements plan different links and refuse each other's. With it,
-    gossip spreads them, each satellite's under a signature: that of its operator, of a node with
-    the role "elements", or of the satellite itself.
+    At the time given with --at, the contact plan computed from the new elements replaces the
+    current one. The update survives a restart.
+
+    Without --publish, you must load the same files with the same --at on every node, because nodes
+    with different elements plan different links and reject each other's connections. With
+    --publish, the elements are gossiped to the mesh. Each satellite's elements must then be signed
+    by its operator, by a node with the role "elements", or by the satellite itself.
 
     Example: meshd elements today.tle --publish --at 2026-06-28T12:10:00Z
     """
     client = Client(home)
     if not files:
         if at:
-            raise InputError("usage", "name the files: meshd elements FILE --at TIME")
+            raise InputError("usage", "--at needs files to load: meshd elements FILE --at TIME")
         answer = client.get("/v1/elements")
     elif not at:
         raise InputError("usage", "give the time at which they take effect on all nodes: --at TIME")
@@ -161,7 +202,8 @@ def elements(
 
 
 def _texts_of(files: list[str]) -> dict[str, str]:
-    from meshd.adapters.sky_files import read_sky_documents  # numpy: 150 ms
+    """Read files of orbital elements, and return their text by file name."""
+    from meshd.adapters.sky_files import read_sky_documents  # imports NumPy (150 ms)
 
     texts = {}
     for each in read_sky_documents([Path(name).expanduser() for name in files]):
@@ -174,7 +216,7 @@ def _texts_of(files: list[str]) -> dict[str, str]:
 
 
 def _publish_as(folder: Path, client: Client, at: str, documents: dict[str, str]) -> dict[str, Any]:
-    """Sign element sets as an operator, and let the daemon spread them."""
+    """Sign element sets with the operator key in `folder`, and have the daemon gossip them."""
     from meshd.adapters.certificate_authority import CertificateAuthority
     from meshd.sky.element_schedule import ORBIT_TTL_NS, orbits_of
     from meshd.sky.sources import sky_from_documents
@@ -220,10 +262,13 @@ _HYPATIA_SOURCES = {
     "hypatia": "Hypatia's shell, cities and ground links, some below the horizon",
     "honest": "the same above the true horizon",
 }
+"""Text for the SOURCE column of the presets from Hypatia, by the prefix of their name."""
 
 
 def constellations(json: Json = False) -> None:
-    """List the presets for --constellation, with their sources.
+    """List the built-in constellations and their sources.
+
+    Any of the listed names can be passed to --constellation.
 
     Example: meshd constellations
     """
@@ -253,7 +298,7 @@ def constellations(json: Json = False) -> None:
 
 
 def _planes(shells: list[dict[str, Any]]) -> str:
-    """`72 x 22`; of several shells each size once, with its count."""
+    """Format shell sizes as planes x satellites per plane, as in "72 x 22" or "2 of 72 x 22"."""
     counts = Counter(f"{shell['planes']} x {shell['slots']}" for shell in shells)
     return ", ".join(f"{n} of {size}" if n > 1 else size for size, n in counts.items())
 
@@ -285,7 +330,7 @@ def _preset(preset: Preset) -> dict[str, Any]:
 
 
 def _hypatia_preset(name: str, shell: HypatiaShell) -> dict[str, Any]:
-    """It has no code, since it is no Walker shell."""
+    """Describe one of Hypatia's presets. Its `code` is None because it is not a Walker shell."""
     return {
         "name": name,
         "satellites": shell.total,

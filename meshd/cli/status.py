@@ -1,4 +1,4 @@
-"""The commands that show what a daemon is and does: status, id, peers, nodes, events, version."""
+"""Commands that inspect a daemon: status, id, peers, nodes, events and version."""
 
 from __future__ import annotations
 
@@ -25,14 +25,17 @@ from meshd.power.spacecraft import ZERO_CELSIUS_K
 from protocols.errors import MeshError
 
 LOW_CHARGE = 0.15
-"""`meshd nodes` shows a battery that is less than this above its floor."""
+"""Battery margin below which `meshd nodes` shows a node's charge.
+
+The margin is the charge above the battery's floor, as a fraction of its capacity.
+"""
 
 HOT_K = 333
-"""It shows a temperature above this one, 60 C."""
+"""Temperature above which `meshd nodes` shows a node's temperature, in kelvin (60 C)."""
 
 
 def status(home: Home = None, json: Json = False) -> None:
-    """Show the state of the daemon.
+    """Show a summary of the daemon's state.
 
     Example: meshd status
     """
@@ -72,7 +75,7 @@ def status(home: Home = None, json: Json = False) -> None:
     )
     for line in answer["warnings"]:
         print_warning(line)
-    for problem in answer.get("problems", ()):  # a daemon of 0.1.0 has none
+    for problem in answer.get("problems", ()):  # Release 0.1.0 does not report problems.
         print_warning(f"{problem['message']}; {problem['advice']}")
 
 
@@ -98,7 +101,7 @@ def _trust(trust: dict[str, Any]) -> str:
 
 
 def _members(answer: dict[str, Any]) -> str:
-    """The number of known nodes, and the states other than alive."""
+    """Describe how many nodes are known, with a count for each state other than alive."""
     states = [f"{n} {state}" for state, n in answer["membership"].items() if n and state != "alive"]
     known = format_count(answer["members"], "node")
     return f"{known} known" + (f" ({', '.join(states)})" if states else "")
@@ -126,7 +129,7 @@ def _power(power: dict[str, Any] | None) -> str:
 
 
 def _sunlight(row: dict[str, Any]) -> str:
-    """Sunlight or eclipse, and until when; "-" for a node that is no satellite."""
+    """Describe whether a satellite is sunlit or eclipsed and until when; "-" for other nodes."""
     if row["sunlit"] is None:
         return "-"
     until = f" until {row['light_changes_at']}" if row["light_changes_at"] else ""
@@ -141,15 +144,18 @@ def _recording(recording: dict[str, Any]) -> str:
 
 def id_(
     address: Annotated[
-        bool, typer.Option("--address", help="Print its first address alone, for meshd connect.")
+        bool,
+        typer.Option(
+            "--address", help="Print only the node's first address, for use with `meshd connect`."
+        ),
     ] = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Show the node's id and addresses.
+    """Show this node's id and addresses.
 
-    Without a running daemon it is the id alone. A new home gets its key here, so that an operator
-    can sign a certificate before the first start.
+    If the daemon is not running, only the id is shown. If the home folder has no key yet, one is
+    created, so that an operator can certify the node before its first start.
 
     Example: meshd id
     """
@@ -169,6 +175,7 @@ def id_(
 
 
 def _id_of(home: Path) -> str:
+    """Return the node id from the key in a home folder, creating the key if there is none."""
     from meshd.adapters.home_lock import HomeLock
     from meshd.adapters.identity import load, load_or_create
 
@@ -182,7 +189,7 @@ def _id_of(home: Path) -> str:
 
 
 def peers(home: Home = None, json: Json = False) -> None:
-    """List the nodes one link away.
+    """List the nodes that are directly linked to this one.
 
     Example: meshd peers --json | jq '.[].name'
     """
@@ -216,7 +223,7 @@ def peers(home: Home = None, json: Json = False) -> None:
 
 
 def nodes(home: Home = None, json: Json = False) -> None:
-    """List every node of the mesh, with its load.
+    """List all nodes of the mesh with their state and load.
 
     Example: meshd nodes
     """
@@ -259,7 +266,7 @@ def nodes(home: Home = None, json: Json = False) -> None:
 
 
 def _power_reserve(row: dict[str, Any]) -> str:
-    """Sunlight, and what limits the work of a node that reports its power."""
+    """Return a node's POWER column: sunlight, and any low battery, heat or delayed start."""
     power = row["power"]
     parts = [_sunlight(row)]
     if power is not None:
@@ -274,17 +281,20 @@ def _power_reserve(row: dict[str, Any]) -> str:
 
 def events(
     follow: Annotated[
-        bool, typer.Option("--follow", "-f", help="Continue with new events until Ctrl-C.")
+        bool, typer.Option("--follow", "-f", help="Keep printing new events until Ctrl-C.")
     ] = False,
     only: Annotated[
-        list[str] | None, typer.Option("--only", help="Events of this kind; repeatable.")
+        list[str] | None,
+        typer.Option(
+            "--only", help="Show only events of this kind, such as link-up. Can be repeated."
+        ),
     ] = None,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Show the last thousand events of the daemon.
+    """Show the daemon's most recent events.
 
-    They are about links, plans, packets, letters and jobs.
+    The daemon keeps its last 1,000 events about links, contact plans, packets, letters and jobs.
 
     Example: meshd events -f --only link-up --only link-down
     """

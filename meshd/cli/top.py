@@ -1,4 +1,4 @@
-"""`meshd top`: nodes, links and jobs on one screen that follows the mesh."""
+"""The `meshd top` command, a live full-screen view of nodes, links and jobs."""
 
 from __future__ import annotations
 
@@ -15,28 +15,37 @@ from meshd.client.connection import Client
 from protocols.errors import MeshError
 
 PARTS = ("status", "nodes", "peers", "jobs")
+"""API resources under `/v1/` that are fetched for each refresh of the screen."""
 
 
 def top(
     interval: Annotated[
-        float, typer.Option("--interval", min=0.1, max=3_600, help="Seconds between looks.")
+        float,
+        typer.Option("--interval", min=0.1, max=3_600, help="Seconds between screen refreshes."),
     ] = 2.0,
-    once: Annotated[bool, typer.Option("--once", help="Print one look, as into a pipe.")] = False,
+    once: Annotated[
+        bool,
+        typer.Option(
+            "--once",
+            help="Print one snapshot and exit, as happens when the output is not a terminal.",
+        ),
+    ] = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Watch nodes, links and jobs, until q or Ctrl-C.
+    """Show a live view of nodes, links and jobs.
 
-    What is in trouble or busy comes first.
+    Failing and busy nodes, missing links and running jobs are listed first. Press q or Ctrl-C to
+    quit.
 
     Example: meshd top
     """
     client = Client(home)
 
-    def look() -> dict[str, Any]:
+    def snapshot() -> dict[str, Any]:
         return {part: client.get(f"/v1/{part}") for part in PARTS}
 
-    now = before = look()
+    now = before = snapshot()
     if json:
         print_json(now)
     elif once or not (sys.stdout.isatty() and sys.stdin.isatty()):
@@ -47,14 +56,20 @@ def top(
             while show(lines, interval) != "q":
                 try:
                     before = now
-                    now = look()
+                    now = snapshot()
                     lines = screen(now, before, shutil.get_terminal_size().lines)
-                except MeshError as error:  # it may be restarting
-                    lines = [f"meshd: {error.message}", "still trying; q ends"]
+                except MeshError as error:  # The daemon may be restarting.
+                    lines = [f"meshd: {error.message}", "retrying; press q to quit"]
 
 
 def screen(now: dict[str, Any], before: dict[str, Any], height: int) -> list[str]:
-    """The longest table gives up rows until all fit."""
+    """Return the lines of one screen, shortening the longest table until everything fits.
+
+    Args:
+        now: The current API responses, keyed by the names in `PARTS`.
+        before: The previous responses, from which traffic rates are computed.
+        height: The number of lines available.
+    """
     status = now["status"]
     members = ", ".join(
         f"{count} {state}" for state, count in status["membership"].items() if count
@@ -95,12 +110,12 @@ def _links(now: dict[str, Any], before: dict[str, Any]) -> list[str]:
     seconds = now["status"]["uptime_s"] - before["status"]["uptime_s"]
     earlier = {(link["node"], link["since"]): link for link in before["peers"]}
 
-    def traffic(link: dict[str, Any], way: str) -> str:
+    def traffic(link: dict[str, Any], counter: str) -> str:
         last = earlier.get((link["node"], link["since"]))
-        total = format_bytes(link[way])
+        total = format_bytes(link[counter])
         if last is None or seconds <= 0:
             return total
-        return f"{total}, {format_bytes(round((link[way] - last[way]) / seconds))}/s"
+        return f"{total}, {format_bytes(round((link[counter] - last[counter]) / seconds))}/s"
 
     rows: list[tuple[object, ...]] = [
         (name, "missing", None, None, None) for name in now["status"]["links_missing"]

@@ -1,4 +1,4 @@
-"""`meshd topology`: the links that a policy gives a sky, and how well they connect it."""
+"""The `meshd topology` command, which measures how well a link policy connects satellites."""
 
 from __future__ import annotations
 
@@ -21,25 +21,63 @@ from meshd.intake.places import split_places
 
 Files = Annotated[
     list[str] | None,
-    typer.Argument(metavar="[FILE]...", help="Elements or ephemerides: files or a folder."),
+    typer.Argument(
+        metavar="[FILE]...",
+        help="Files or folders of orbital elements or ephemerides. Omit them to use "
+        "--constellation.",
+    ),
 ]
 Policy = Annotated[
     str | None,
     typer.Option(
-        "--policy", "--isl", help="plus-grid, fitted, nearest or FILE.py:FUNCTION [by the sky]."
+        "--policy",
+        "--isl",
+        help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, or your "
+        "own as FILE.py:FUNCTION. Default: depends on the constellation.",
     ),
 ]
-Terminals = Annotated[int | None, typer.Option("--terminals", help="Lasers of a satellite [4].")]
+Terminals = Annotated[
+    int | None,
+    typer.Option("--terminals", help="Number of laser terminals on each satellite. Default: 4."),
+]
 Ground = Annotated[
     str | None,
-    typer.Option("--ground", help="Satellites of a station: all, highest or longest [all]."),
+    typer.Option(
+        "--ground",
+        help="Satellites that a ground station links to: all (every one in view), highest (by "
+        "elevation) or longest (by time in view). Default: all.",
+    ),
 ]
 Antennas = Annotated[
     int | None,
-    typer.Option("--antennas", help="Antennas of a station, unless it links to all [1]."),
+    typer.Option(
+        "--antennas",
+        help="Number of satellites that a ground station links to at once with --ground highest "
+        "or longest. Default: 1.",
+    ),
 ]
 Against = Annotated[
-    Path | None, typer.Option("--against", help="Compare with a saved plan, or older elements.")
+    Path | None,
+    typer.Option(
+        "--against",
+        help="Compare the contacts with a plan written by --save, or with those of another file "
+        "of orbital elements.",
+    ),
+]
+Start = Annotated[
+    str | None,
+    typer.Option(
+        "--from",
+        help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Default: the "
+        "epoch of the newest orbital elements.",
+    ),
+]
+Span = Annotated[
+    str, typer.Option("--for", help="Length of the period to analyse, such as 90s, 20m or 2h.")
+]
+Save = Annotated[
+    Path | None,
+    typer.Option("--save", help="Save the contact plan to this file, for a later --against."),
 ]
 
 
@@ -47,26 +85,27 @@ def topology(
     files: Files = None,
     constellation: Constellation = None,
     policy: Policy = None,
-    start: Annotated[
-        str | None, typer.Option("--from", help="TIME or +20m [epoch of the newest elements].")
-    ] = None,
-    duration: Annotated[str, typer.Option("--for", help="How long, as 90s, 20m or 2h.")] = "2h",
+    start: Start = None,
+    duration: Span = "2h",
     terminals: Terminals = None,
     stations: Stations = None,
     ground: Ground = None,
     antennas: Antennas = None,
     link: LinkRules = None,
-    save: Annotated[Path | None, typer.Option("--save", help="Write the plan to a file.")] = None,
+    save: Save = None,
     against: Against = None,
     json: Json = False,
 ) -> None:
-    """Show the links of a sky, and how well they connect it.
+    """Analyse the links and connectivity of a constellation.
+
+    The command detects orbital shells and planes, predicts the links, and reports how well they
+    connect the satellites. No daemon is needed.
 
     Example: meshd topology starlink.tle --policy fitted --for 2h
 
     Example: meshd topology today.tle --against yesterday.tle
     """
-    from meshd.offline import OfflineSource, build_report  # numpy, scipy and numba: a second
+    from meshd.offline import OfflineSource, build_report  # imports NumPy, SciPy and Numba (1 s)
 
     rules = {"isl": policy, "terminals": terminals, "ground": ground, "antennas": antennas}
     source = OfflineSource(constellation, files, link=link)

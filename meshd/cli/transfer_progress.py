@@ -1,4 +1,4 @@
-"""The progress of a transfer: bytes, rate and the time that is left."""
+"""A progress line for uploads and downloads."""
 
 from __future__ import annotations
 
@@ -9,17 +9,18 @@ from meshd.adapters.terminal import ProgressLine
 from meshd.cli.output import format_bytes, format_duration
 
 RATE_S = 10.0
-"""The rate is that of so many seconds."""
+"""Length of the sliding window over which the transfer rate is averaged, in seconds."""
 
 
 class TransferProgress(ProgressLine):
-    """Bytes so far, their rate, and the time left."""
+    """A progress line that shows the bytes transferred, the rate and the estimated time left."""
 
     def __init__(self, *, quiet: bool = False) -> None:
         super().__init__(quiet=quiet)
         self._samples: deque[tuple[float, int]] = deque()
 
     def advance(self, done: int, total: int) -> None:
+        """Report that `done` of `total` bytes have been transferred."""
         now = time.monotonic()
         self._samples.append((now, done))
         while self._samples[0][0] < now - RATE_S:

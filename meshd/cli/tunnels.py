@@ -1,4 +1,4 @@
-"""Any program's traffic across the mesh: `meshd forward`, `meshd proxy` and `meshd expose`."""
+"""The `meshd forward`, `proxy` and `expose` commands, which tunnel TCP and UDP over the mesh."""
 
 from __future__ import annotations
 
@@ -16,23 +16,33 @@ from meshd.client.connection import Client
 from protocols.errors import InputError, MeshError
 
 PINGS = 5
-PING_S = 3.0
-"""How long the pings may take that tell light and software apart."""
+"""Number of pings sent when a tunnel opens, to measure the latency that software adds."""
 
-Verbose = Annotated[bool, typer.Option("--verbose", "-v", help="A line for each connection.")]
+PING_S = 3.0
+"""Timeout, in seconds, for the pings that measure the latency of a new tunnel."""
+
+Verbose = Annotated[
+    bool, typer.Option("--verbose", "-v", help="Print a line for each connection when it closes.")
+]
 
 
 def forward(
     forwards: Annotated[
-        list[str], typer.Argument(metavar="FORWARD...", help="[BIND:]PORT:NODE[:HOST]:PORT[/udp]")
+        list[str],
+        typer.Argument(
+            metavar="FORWARD...",
+            help="Ports to forward, each as [BIND:]PORT:NODE[:HOST]:PORT[/udp]. The first PORT "
+            "is local (0 picks a free one) and listens on BIND; the second is on HOST, as seen "
+            "from NODE. BIND and HOST are localhost unless given.",
+        ),
     ],
     verbose: Verbose = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Lead a port here to a port at another node.
+    """Forward a local port to a port on another node.
 
-    It lasts until Ctrl-C. That node must allow it: meshd expose PORT. Port 0 takes a free one.
+    The other node must first allow access with `meshd expose PORT`. The command runs until Ctrl-C.
 
     Example: meshd forward 8080:Tokyo:80 5353:Tokyo:53/udp
     """
@@ -40,19 +50,27 @@ def forward(
 
 
 def proxy(
-    port: Annotated[int, typer.Option("--port", min=0, max=65_535, help="0: a free one.")] = 1080,
+    port: Annotated[
+        int,
+        typer.Option(
+            "--port", min=0, max=65_535, help="Local port to listen on; 0 picks a free port."
+        ),
+    ] = 1080,
     via: Annotated[
-        str, typer.Option("--via", help="The node from which other hosts are reached.")
+        str,
+        typer.Option(
+            "--via", help="Exit node through which hosts other than NODE.mesh are reached."
+        ),
     ] = "",
-    bind: Annotated[str, typer.Option("--bind", help="The address to listen on.")] = "127.0.0.1",
+    bind: Annotated[str, typer.Option("--bind", help="Local address to listen on.")] = "127.0.0.1",
     verbose: Verbose = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Be a SOCKS5 proxy into the mesh.
+    """Run a SOCKS5 proxy into the mesh.
 
-    It lasts until Ctrl-C. The host NODE.mesh is the machine of that node, as in: curl --proxy
-    socks5h://localhost:1080 http://tokyo.mesh/
+    The host name NODE.mesh reaches the ports that NODE has exposed with `meshd expose`, as in `curl
+    --proxy socks5h://localhost:1080 http://tokyo.mesh/`. The command runs until Ctrl-C.
 
     Example: meshd proxy --via Tokyo
     """
@@ -60,7 +78,8 @@ def proxy(
 
 
 def _follow(home: Any, kind: str, query: Mapping[str, object], verbose: bool, json: bool) -> None:
-    client = _owner(home)
+    """Ask the daemon to open a "forward" or "proxy" tunnel, and print its events until Ctrl-C."""
+    client = _local_client(home)
     measured = dict[str, dict[str, float]]()
     with suppress(KeyboardInterrupt):
         for row in client.lines_of(f"/v1/tunnels/{kind}?{urlencode(query)}"):
@@ -71,26 +90,31 @@ def _follow(home: Any, kind: str, query: Mapping[str, object], verbose: bool, js
             if json:
                 print_json(row)
             elif row["event"] == "listening":
-                _introduce(row)
+                _print_listening(row)
             elif row["event"] == "failed":
                 print_warning(f"{row['address']}: {row['message']} [{row['code']}]")
             elif verbose:
                 sent, received = map(format_bytes, (row["sent_bytes"], row["received_bytes"]))
                 ends = f"{row['address']} > {row['node_name']} {row['target']}"
                 print_line(f"{ends}: {sent} sent, {received} received")
-        raise MeshError("daemon-gone", "the daemon has ended, and its tunnels with it")
+        raise MeshError("daemon-gone", "the daemon has stopped, which closed its tunnels")
 
 
-def _owner(home: Any) -> Client:
+def _local_client(home: Any) -> Client:
+    """Return a client for the local daemon, raising InputError "usage" if it is remote."""
     client = Client(home)
     if client.remote:
-        message = "tunnels open sockets as the daemon's user: ask at its home, not over --api"
+        message = "tunnels open sockets as the daemon's user, so they are not available over --api"
         raise InputError("usage", message)
     return client
 
 
 def _round_trip(client: Client, node: str) -> dict[str, float]:
-    """Empty while the node is out of reach: the tunnel is of use once it is not."""
+    """Ping a node, and return the predicted round-trip time and the median software overhead.
+
+    If the node is unreachable, the result is empty. That is not an error, because the tunnel starts
+    to work once the node can be reached.
+    """
     with suppress(MeshError):
         pings = client.post("/v1/ping", node=node, count=PINGS, interval_s=0.05)["pings"]
         pairs = [(p["predicted_rtt_ms"], p["measured_rtt_ms"]) for p in pings if p["ok"]]
@@ -100,7 +124,8 @@ def _round_trip(client: Client, node: str) -> dict[str, float]:
     return {}
 
 
-def _introduce(row: dict[str, Any]) -> None:
+def _print_listening(row: dict[str, Any]) -> None:
+    """Print where a new tunnel leads and its latency, and warn if other machines can use it."""
     if row["target"] is not None:
         print_line(f"{row['address']} leads to {row['target']} at {row['node_name']}")
     else:
@@ -120,26 +145,43 @@ def _introduce(row: dict[str, Any]) -> None:
 def expose(
     targets: Annotated[
         list[str] | None,
-        typer.Argument(metavar="[TARGET...]", help="[HOST:]PORT[-PORT][/udp]; none: list them."),
+        typer.Argument(
+            metavar="[TARGET...]",
+            help="Ports to expose, each as [HOST:]PORT[-PORT][/udp]. Without targets, list the "
+            "exposed ports.",
+        ),
     ] = None,
-    to: Annotated[str, typer.Option("--to", help="To these nodes alone, as A,B [all].")] = "",
-    remove: Annotated[bool, typer.Option("--remove", help="No longer.")] = False,
+    to: Annotated[
+        str,
+        typer.Option(
+            "--to",
+            help="Allow only these nodes to connect, comma-separated. Default: every node of the "
+            "mesh.",
+        ),
+    ] = "",
+    remove: Annotated[
+        bool,
+        typer.Option(
+            "--remove", help="Stop exposing the targets. Open connections are not closed."
+        ),
+    ] = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Let other nodes reach a port through this one.
+    """Allow other nodes to connect to a port via this node.
 
-    Nothing is reached unless it was exposed. HOST is localhost unless it is given: a name, an
-    address, a network as 10.0.0.0/8, or public for all of the Internet.
+    `meshd forward` and `meshd proxy` can only reach ports that have been exposed. HOST defaults to
+    localhost. It can be a host name, an IP address, a network such as 10.0.0.0/8, or `public` for
+    any address on the Internet.
 
     Example: meshd expose 80 5201 5201/udp --to London
     """
-    client = _owner(home)
+    client = _local_client(home)
     path = "/v1/tunnels/exposed"
     if targets:
         rows = client.post(path, targets=targets, nodes=split_names(to), remove=remove)
     elif to or remove:
-        raise InputError("usage", "name a target, as: meshd expose 8080")
+        raise InputError("usage", "--to and --remove need a target, as in: meshd expose 8080")
     else:
         rows = client.get(path)
     if json:

@@ -1,4 +1,4 @@
-"""`meshd unit`: what systemd or launchd needs to start the daemon of a home."""
+"""The `meshd unit` command, which prints a systemd unit or launchd plist for a daemon."""
 
 from __future__ import annotations
 
@@ -46,16 +46,26 @@ LimitNOFILE=65536
 [Install]
 WantedBy={target}
 """
+"""Template of the systemd unit file, to be filled in with `str.format`."""
 
 SHARED_TMP = "ReadWritePaths=/tmp\nUnsetEnvironment=XDG_RUNTIME_DIR"
-"""In place of a private /tmp, which would hide files there, and the socket of a long home."""
+"""Unit directives that replace `PrivateTmp=yes` when the daemon needs the real /tmp.
+
+A private /tmp would hide the daemon's own files if they are there. It would also hide the control
+socket, which is placed there if the path of the home folder is too long for a socket.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class _Service:
+    """The settings from which a systemd unit or launchd plist is generated."""
+
     home: Path
     user: str | None
-    """Of a unit of the machine: as root the daemon would make its key and files root's."""
+    """The user that runs a system-wide unit, or None for a per-user unit.
+
+    Without it, the daemon would run as root, and root would own its key and files.
+    """
     environment: dict[str, str]
 
     @property
@@ -65,19 +75,25 @@ class _Service:
 
 def unit(
     system: Annotated[
-        bool, typer.Option("--system", help="A unit of the machine, not of your user.")
+        bool,
+        typer.Option(
+            "--system",
+            help="Print a system-wide unit instead of a per-user one. The daemon still runs as "
+            "your user.",
+        ),
     ] = False,
     home: Home = None,
 ) -> None:
-    """Print a unit that runs the daemon of this home.
+    """Print a systemd or launchd unit that runs the daemon.
 
-    It is systemd's, on macOS launchd's. The daemon has the settings of `meshd config show`.
+    The output is a systemd unit on Linux and a launchd plist on macOS. The daemon will use the
+    settings listed by `meshd config show`.
 
     Example: meshd unit > ~/.config/systemd/user/meshd.service
     """
     folder = home_folder(home)
     config = load_config(folder, {})
-    with suppress(OSError):  # below /var/lib, say: the unit makes it
+    with suppress(OSError):  # If this fails, as under /var/lib, the unit creates the folder.
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     variables = (source for source in sources_of(folder, {}).values() if source.startswith(PREFIX))
     environment = {name: os.environ[name] for name in variables}
@@ -109,7 +125,7 @@ def _command_line(words: list[str]) -> str:
 
 
 def _word(text: str) -> str:
-    """Quoted by systemd.syntax(7), which is not the shell's."""
+    """Quote a word by the rules of systemd.syntax(7), which differ from those of the shell."""
     if re.fullmatch(r"[\w/.=:,@+-]+", text):
         return text
     escapes = {"\\": "\\\\", '"': '\\"', "\n": "\\n", "\r": "\\r", "%": "%%"}
@@ -124,7 +140,7 @@ def _launchd(service: _Service) -> str:
         "ProgramArguments": service.command,
         "EnvironmentVariables": service.environment,
         "RunAtLoad": True,
-        "KeepAlive": {"SuccessfulExit": False},  # so that `meshd down` holds
+        "KeepAlive": {"SuccessfulExit": False},  # Do not restart after `meshd down`.
         "ExitTimeOut": 30,
         "Umask": 0o077,
         "StandardErrorPath": str(service.home / LOG),

@@ -1,6 +1,6 @@
-"""The commands that start and stop a daemon: up, down and drain.
+"""The commands that start and stop a daemon: `meshd up`, `down` and `drain`.
 
-Each flag of `meshd up` is a key of `config.toml` too (`meshd/config.py`).
+The daemon's settings (`meshd/config.py`) can be given as flags of `meshd up` or in `config.toml`.
 """
 
 from __future__ import annotations
@@ -28,13 +28,17 @@ from meshd.watchdog import Watchdog
 from protocols.errors import MeshError
 
 STALL_S = 30.0
-"""A daemon that is asked to stop may do nothing for so long."""
+"""Seconds for which `meshd down` waits for a daemon that neither exits nor uses the CPU."""
 
 POLL_S = 0.05
+"""Seconds between checks of whether a stopping daemon has exited."""
+
 WAIT_VARIABLE = "MESHD_WAIT_FOR_CLOCK"
+"""Environment variable that enables `--wait-for-clock`. Units from `meshd unit` set it."""
 
 
 def _flag(*names: str, help: str) -> Any:
+    """Declare an option whose default comes from the configuration and is stated in its help."""
     return typer.Option(*names, help=help, show_default=False)
 
 
@@ -43,129 +47,263 @@ Number = int | None
 Texts = list[str] | None
 Switch = bool | None
 
-NameFlag = Annotated[Text, _flag("--name", help="A name for this node.")]
+NameFlag = Annotated[
+    Text,
+    _flag(
+        "--name", help="Name of this node. Default: its satellite or city, or the end of its id."
+    ),
+]
 ListenFlag = Annotated[
     Texts,
-    _flag("--listen", help="Address to listen on [/ip4/127.0.0.1/tcp/0]; repeatable."),
+    _flag(
+        "--listen",
+        help="Address to listen on for other nodes, as HOST:PORT or a libp2p multiaddr; port 0 "
+        "picks a free port. Can be repeated. Default: /ip4/127.0.0.1/tcp/0.",
+    ),
 ]
 AnnounceFlag = Annotated[
     Texts,
     _flag(
         "--announce",
-        help="Address for others to dial, as a mapped port [this machine's]; repeatable.",
+        help="Address to advertise to other nodes, such as a port mapped by NAT or a container. "
+        "Can be repeated. Default: the addresses that the daemon listens on.",
     ),
 ]
-SatelliteFlag = Annotated[Text, _flag("--satellite", help="The satellite that this node is.")]
-CityFlag = Annotated[Text, _flag("--city", help="The station that this node is.")]
+SatelliteFlag = Annotated[
+    Text,
+    _flag("--satellite", help="Run as this satellite of the constellation, such as iridium-4-2."),
+]
+CityFlag = Annotated[
+    Text, _flag("--city", help="Run as this ground station, which must be one of --stations.")
+]
 ConstellationFlag = Annotated[
-    Text, _flag("--constellation", help="The sky: a preset (meshd constellations) or a code.")
+    Text,
+    _flag(
+        "--constellation",
+        help="Constellation for which links are planned: a preset from `meshd constellations`, "
+        "or a code such as D:550:53:1584/72/1.",
+    ),
 ]
 CatalogFlag = Annotated[
     Texts,
     _flag(
         "--catalog",
-        help="The sky: a file or folder of TLE, OMM, OEM or operators' ephemerides; repeatable.",
+        help="File or folder of orbits to use instead of --constellation: TLE, OMM, OEM or "
+        "operators' ephemerides. Can be repeated.",
     ),
 ]
-SlotsFlag = Annotated[Number, _flag("--slots", help="Shards run at the same time [1].")]
+SlotsFlag = Annotated[
+    Number,
+    _flag(
+        "--slots",
+        help="Number of shards (tasks of jobs) that this node runs at once; 0 runs none. "
+        "Default: 1.",
+    ),
+]
 CraftFlag = Annotated[
     Text,
     _flag(
         "--craft",
-        help="Battery and radiator: odc, ai1, cubesat, bench or none; odc:cone adds penumbra "
-        "[none].",
+        help="Spacecraft whose battery and temperature are simulated: odc, ai1, cubesat, bench, "
+        "or none for mains power. Append :cone to model the penumbra, as in odc:cone. Default: "
+        "none.",
     ),
 ]
 AcceleratorFlag = Annotated[
-    Texts, _flag("--accelerator", help="Offer jobs this one, as cuda; repeatable [all that start].")
+    Texts,
+    _flag(
+        "--accelerator",
+        help="Hardware accelerator to offer to jobs, such as cuda. Can be repeated. Default: "
+        "every accelerator that works on this machine.",
+    ),
 ]
 LabelFlag = Annotated[
-    Texts, _flag("--label", help="A property that jobs may require, as gpu; repeatable.")
+    Texts,
+    _flag("--label", help="Label that jobs can require of a node, such as gpu. Can be repeated."),
 ]
 CommandFlag = Annotated[
     Switch,
-    _flag("--allow-command/--no-allow-command", help="Run shards that are programs, as your user."),
+    _flag(
+        "--allow-command/--no-allow-command",
+        help="Allow jobs to run arbitrary programs on this node, as your user and without a "
+        "sandbox. Default: not allowed.",
+    ),
 ]
 AcceptFlag = Annotated[
-    Text, _flag("--accept-jobs", help="Run work of other nodes: auto, yes or no [auto].")
+    Text,
+    _flag(
+        "--accept-jobs",
+        help="Whether to run jobs submitted at other nodes: yes, no, or auto (only if all of "
+        "this node's addresses are loopback). Default: auto.",
+    ),
 ]
 TrustFlag = Annotated[
     Texts,
-    _flag("--trust", help="The operator.toml of an operator to trust; repeatable [open to all]."),
+    _flag(
+        "--trust",
+        help="Trust the nodes certified by the operator in this operator.toml file. Can be "
+        "repeated. Default: open mode, which trusts every node.",
+    ),
 ]
 CertificateFlag = Annotated[
-    Text, _flag("--certificate", help="This node's certificate [node.cert in its home].")
+    Text,
+    _flag(
+        "--certificate",
+        help="Certificate file of this node, from `meshd operator sign`. Default: node.cert in "
+        "the home folder.",
+    ),
 ]
 BootstrapFlag = Annotated[
-    Texts, _flag("--bootstrap", help="Address of a node to join the mesh by; repeatable.")
+    Texts,
+    _flag(
+        "--bootstrap",
+        help="Address of a node to dial whenever this one has no link, in order to join the "
+        "mesh. Can be repeated.",
+    ),
 ]
 LightFlag = Annotated[
-    Switch, _flag("--emulate-light/--no-emulate-light", help="Delay frames by their light time.")
+    Switch,
+    _flag(
+        "--emulate-light/--no-emulate-light",
+        help="Delay the traffic on each link by its predicted light travel time, for "
+        "experiments. Default: off.",
+    ),
 ]
 RateFlag = Annotated[
-    float | None, _flag("--emulate-rate-mbps", help="Send at most so many Mb/s on each link.")
+    float | None,
+    _flag(
+        "--emulate-rate-mbps",
+        help="Limit the sending rate of each link to this many megabits per second, for "
+        "experiments. Default: no limit.",
+    ),
 ]
 UpsetsFlag = Annotated[
     float | None,
-    _flag("--upsets", help="For experiments: results changed by radiation, an hour of work [0]."),
+    _flag(
+        "--upsets",
+        help="Simulate radiation by corrupting this many results per hour of computing, for "
+        "experiments. Default: 0.",
+    ),
 ]
 EpochFlag = Annotated[
-    Text, _flag("--epoch", help="Mission time at start: TIME or TIME@REAL_TIME [now].")
+    Text,
+    _flag(
+        "--epoch",
+        help="Start the mission clock at this time, such as 2026-06-28T12:00:00Z. TIME@REAL_TIME "
+        "sets it to TIME at the real time REAL_TIME, so that several daemons agree. Default: "
+        "now.",
+    ),
 ]
-SpeedFlag = Annotated[float | None, _flag("--speed", help="Speed of the mission clock [1].")]
+SpeedFlag = Annotated[
+    float | None,
+    _flag(
+        "--speed",
+        help="Speed of the mission clock, in mission seconds per real second. Default: 1.",
+    ),
+]
 IslFlag = Annotated[
     Text,
-    _flag("--isl", help="Lasers: plus-grid, fitted, nearest or FILE.py:FUNCTION [by the sky]."),
+    _flag(
+        "--isl",
+        help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, or your "
+        "own as FILE.py:FUNCTION. Default: depends on the constellation.",
+    ),
 ]
 RoutingFlag = Annotated[
-    Text, _flag("--routing", help="A routing rule of your own: FILE.py:FUNCTION [delay].")
+    Text,
+    _flag(
+        "--routing",
+        help="Python function to use as the routing rule, as FILE.py:FUNCTION. Default: delay, "
+        "the built-in rule that picks the earliest arrival.",
+    ),
 ]
-TerminalsFlag = Annotated[Number, _flag("--terminals", help="Lasers of a satellite [4].")]
+TerminalsFlag = Annotated[
+    Number, _flag("--terminals", help="Number of laser terminals on each satellite. Default: 4.")
+]
 GroundFlag = Annotated[
     Text,
-    _flag("--ground", help="Satellites that a station links to: all, highest, longest [all]."),
+    _flag(
+        "--ground",
+        help="Satellites that a ground station links to: all (every one in view), highest (by "
+        "elevation) or longest (by time in view). Default: all.",
+    ),
 ]
 AntennasFlag = Annotated[
-    Number, _flag("--antennas", help="Antennas of a station, unless it links to all [1].")
+    Number,
+    _flag(
+        "--antennas",
+        help="Number of satellites that a ground station links to at once with --ground highest "
+        "or longest. Default: 1.",
+    ),
 ]
 LinkFlag = Annotated[
     Texts,
-    _flag("--link", help="Another link rule, as acquisition=15s; repeatable."),
+    _flag(
+        "--link",
+        help="Override one link rule, as KEY=VALUE, such as acquisition=15s. Can be repeated.",
+    ),
 ]
 BlobsFlag = Annotated[
-    Number, _flag("--blobs-max-mb", help="Disk for blobs, in MB [half of the free disk].")
+    Number,
+    _flag(
+        "--blobs-max-mb",
+        help="Disk space for stored files (blobs), in MB. Default: half of the free disk space, "
+        "and at least 2048.",
+    ),
 ]
 MetricsFlag = Annotated[
-    Text, _flag("--metrics", help="HOST:PORT for Prometheus, as 127.0.0.1:9469 [none].")
+    Text,
+    _flag(
+        "--metrics",
+        help="Serve Prometheus metrics at this HOST:PORT, such as 127.0.0.1:9469. Default: off.",
+    ),
 ]
 ApiFlag = Annotated[
-    Text, _flag("--api", help="HOST:PORT of the API for users with a capability [none].")
+    Text,
+    _flag(
+        "--api",
+        help="Serve the control API at this loopback HOST:PORT to clients with a token from "
+        "`meshd operator admit`. Requires --trust. Default: off.",
+    ),
 ]
 LogJsonFlag = Annotated[
-    Switch, _flag("--log-json/--no-log-json", help="Write daemon.log as lines of JSON.")
+    Switch,
+    _flag(
+        "--log-json/--no-log-json",
+        help="Write daemon.log as JSON lines instead of text. Default: text.",
+    ),
 ]
 RecordFlag = Annotated[
-    Text, _flag("--record", help="Record all events in a file, for meshsim replay.")
+    Text,
+    _flag("--record", help="Record all of the daemon's events in this file, for `meshsim replay`."),
 ]
 RecordMaxFlag = Annotated[
-    Number, _flag("--record-max-mb", help="Size at which the recording ends, in MB [1024].")
+    Number,
+    _flag(
+        "--record-max-mb", help="File size at which --record stops recording, in MB. Default: 1024."
+    ),
 ]
 WaitFlag = Annotated[
     bool,
     typer.Option(
         "--wait-for-clock",
         envvar=WAIT_VARIABLE,
-        help="First wait until the clock is synchronised, 60 s at most.",
+        help="Wait up to 60 seconds for the system clock to be synchronised before starting.",
     ),
 ]
 NewStoreFlag = Annotated[
     bool,
     typer.Option(
-        "--new-store", help="Set a lost or damaged store aside, with its letters and jobs."
+        "--new-store",
+        help="Start with an empty database if the old one is lost or damaged. The old file is "
+        "renamed, and its letters and jobs are not loaded.",
     ),
 ]
 DetachFlag = Annotated[
-    bool, typer.Option("--detach", "-d", help="Run in the background, log to a file.")
+    bool,
+    typer.Option(
+        "--detach", "-d", help="Run in the background and log to daemon.log in the home folder."
+    ),
 ]
 
 
@@ -211,10 +349,10 @@ def up(
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Start a daemon; it runs until Ctrl-C, or `meshd down`.
+    """Start a daemon, which runs until Ctrl-C or `meshd down`.
 
-    Flags are remembered for the next start (meshd config show), except --record, --epoch, --speed
-    and --upsets.
+    Settings given as flags are saved for the next start (see `meshd config show`), except for
+    --record, --epoch, --speed and --upsets.
 
     Example: meshd up --name alice --detach
     """
@@ -232,7 +370,7 @@ def _start(
     folder = home_folder(home)
     config = load_config(folder, flags)
     _check_new_addresses(flags["listen"] or (), folder)
-    check_space(folder)  # here, since the log of a detached daemon could not report it
+    check_space(folder)  # Check before forking: a detached daemon cannot log to a full disk.
     if new_store:
         _renew_store(folder)
     remembered = describe_remembered(folder, config, flags)
@@ -241,10 +379,10 @@ def _start(
         remember(folder, config, flags)
         for line in remembered:
             print_status(line)
-        _introduce(facts, json, home)
+        _print_started(facts, json, home)
 
     def started_in_background(facts: Mapping[str, Any]) -> None:
-        _introduce(facts, False, home)
+        _print_started(facts, False, home)
 
     if detach and (facts := fork_daemon(folder)) is not None:
         started(facts)
@@ -254,6 +392,7 @@ def _start(
 
 
 def _renew_store(home: Path) -> None:
+    """Move the daemon's database aside and create an empty one, for `--new-store`."""
     from meshd.adapters.home_lock import HomeLock
     from meshd.adapters.lost_store import STORE, set_store_aside
     from meshd.adapters.store import Store
@@ -265,19 +404,30 @@ def _renew_store(home: Path) -> None:
 
 
 def _check_new_addresses(listen: Sequence[str], home: Path) -> None:
-    """One that this machine once had is a warning of the daemon; one it never had is a mistake."""
+    """Reject a new `--listen` address that does not belong to this machine.
+
+    An address that is already saved in config.toml is accepted, because the machine once had it.
+    The daemon only warns about such an address.
+
+    Raises:
+        MeshError: "cannot-listen", with a list of the machine's addresses.
+    """
     from meshd.adapters.interfaces import own_ip, read_interfaces
 
     for _, address in map(split_address, listen):
         known = address in read_settings(home).get("listen", ())
         if not known and own_ip(address) is None:
             own = ", ".join(["127.0.0.1", *read_interfaces()])
-            message = f"{address} is not of this machine, which has {own}; 0.0.0.0 is all of them"
-            raise MeshError("cannot-listen", f"{message}, and --announce names a mapped port")
+            message = f"{address} is not an address of this machine, which has {own}"
+            advice = "use 0.0.0.0 to listen on all of them, or --announce for a mapped port"
+            raise MeshError("cannot-listen", f"{message}; {advice}")
 
 
 def _import_daemon() -> Callable[..., None]:
-    """Of all commands this one alone loads trio and py-libp2p, in the daemon's own process."""
+    """Import trio and py-libp2p, and return the function that runs the daemon.
+
+    These imports are slow, so they are deferred until the daemon's own process needs them.
+    """
     from meshd.adapters.libp2p.slim_import import import_libp2p
 
     import_libp2p()
@@ -287,14 +437,14 @@ def _import_daemon() -> Callable[..., None]:
 
 
 def _flags(parameters: dict[str, Any]) -> dict[str, Any]:
-    """The flags that are fields of the configuration; None for one that is not given."""
+    """Return the command-line value of each configuration field, or None if it was not given."""
     flags = {key: parameters.get(key) for key in Config.__struct_fields__}
     flags["stations"] = split_places(parameters["stations"])
     return flags | {name: flags[name] or None for name in LISTS}
 
 
-def _introduce(facts: Mapping[str, Any], json: bool, home: Path | None) -> None:
-    """Print the identity of a daemon that is up, and the commands that use it."""
+def _print_started(facts: Mapping[str, Any], json: bool, home: Path | None) -> None:
+    """Print the id and addresses of a daemon that has started, and hints on how to use it."""
     if json:
         print_json(facts)
     else:
@@ -311,9 +461,10 @@ def _introduce(facts: Mapping[str, Any], json: bool, home: Path | None) -> None:
 
 
 def down(home: Home = None, json: Json = False) -> None:
-    """Stop the daemon, after it has handed over its work.
+    """Drain the daemon and stop it.
 
-    See meshd drain. Returns when the daemon's process has ended.
+    The daemon first hands its work over to other nodes, as with `meshd drain`. The command returns
+    when the daemon's process has exited.
 
     Example: meshd down --home /tmp/alice
     """
@@ -336,7 +487,7 @@ def down(home: Home = None, json: Json = False) -> None:
 
 
 def _is_up(client: Client) -> bool:
-    """Whether a daemon still locks its home, or still answers where the home is elsewhere."""
+    """Return whether a local daemon still holds its lock file, or a remote one still responds."""
     try:
         if client.remote:
             client.get("/v1/id")
@@ -351,10 +502,11 @@ def _is_up(client: Client) -> bool:
 
 
 def drain(home: Home = None, json: Json = False) -> None:
-    """Hand the daemon's work to other nodes, and accept no more.
+    """Move this node's work to other nodes and accept no more.
 
-    Shards that end within ten seconds finish here, the others are reassigned; packets go to
-    neighbours. The daemon stays up, and accepts work again after a restart.
+    Shards that finish within ten seconds complete here, and the others are reassigned. Stored
+    packets are passed to neighbours. The daemon keeps running, and accepts work again after a
+    restart.
 
     Example: meshd drain
     """

@@ -1,4 +1,4 @@
-"""Four real daemons, started once: alice - bob - carol in a line, and dave without links."""
+"""Fixtures with four real daemons per session: a chain alice - bob - carol, and dave alone."""
 
 from __future__ import annotations
 
@@ -20,17 +20,19 @@ from tests.cli import forks
 from tests.patience import until
 
 WITHIN_S = 90
+"""Timeout, in seconds, for the daemons to reach an expected state."""
 
 MESHD = (sys.executable, "-m", "meshd.cli")
+"""Command line that runs `meshd` in a new interpreter."""
 
 
 TIME_SO_FAR = re.compile(r"^[^\n]* \.\.\. (\d+% in )?\d+ s\n", re.MULTILINE)
-"""Lines of progress: whether there are any depends on the load of the machine."""
+"""Pattern for progress lines, which tests ignore because they depend on the machine's load."""
 
 
 @dataclass(frozen=True)
 class CommandRun:
-    """Exit code and output of a command."""
+    """The exit code, stdout and stderr of a finished command."""
 
     code: int
     out: str
@@ -50,7 +52,7 @@ def meshd(*arguments: str, home: Path | None = None, **environment: str) -> Comm
 
 
 def up(home: Path, *flags: str, **environment: str) -> dict[str, Any]:
-    """Start a daemon; return the identity that it prints."""
+    """Start a daemon in the background, and return the identity that it prints."""
     run = meshd("up", "-d", "--json", *flags, home=home, **environment)
     assert run.code == 0, run
     facts: dict[str, Any] = run.json
@@ -59,7 +61,7 @@ def up(home: Path, *flags: str, **environment: str) -> dict[str, Any]:
 
 @dataclass(frozen=True)
 class Homes:
-    """Homes of the daemons by name, and the identity that each printed at its start."""
+    """The home folders of the test daemons and the identities they printed, by daemon name."""
 
     folder: Path
     facts: dict[str, Any]
@@ -79,10 +81,11 @@ FLAGS = {
     "bob": (),
     "carol": ("--allow-command", "--label", "gpu", "--label", "warm"),
 }
+"""Additional `meshd up` flags for each of the linked daemons."""
 
 
 def start_in_new_process(home: Path) -> Any:
-    """Start a daemon with a command in a new interpreter."""
+    """Start a daemon from a new interpreter instead of the fork server; return its identity."""
     command = [*MESHD, "up", "-d", "--json", "--home", str(home), "--name", home.name]
     run = subprocess.run(
         command, capture_output=True, text=True, timeout=patience.HUNG_S, check=True
@@ -107,14 +110,14 @@ def daemons(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Homes]:
 
 @pytest.fixture(scope="session")
 def mesh(daemons: Homes) -> Homes:
-    """alice and carol linked to bob; each of the three knows the others."""
+    """Link alice and carol to bob, and wait until each of the three knows the others."""
     for name in ("alice", "carol"):
         run = meshd("connect", daemons.address("bob"), home=daemons[name])
         assert run.code == 0, run.err
         assert "linked to bob" in run.out
     for name in ("alice", "bob", "carol"):
         until(partial(_knows_all, daemons[name]), WITHIN_S)
-    # For the way back alice needs the links of carol, which gossip brings up to 2 s later.
+    # To compute the return route, alice needs carol's links, which gossip can take 2 s to deliver.
     until(lambda: meshd("route", "carol", "alice", home=daemons["alice"]).code == 0, WITHIN_S)
     return daemons
 

@@ -1,7 +1,7 @@
-"""Commands of `meshd`, each in a forked process, without two seconds of imports.
+"""A fork server that runs `meshd` commands without two seconds of imports for each.
 
-One server process has imported the modules that commands use, and forks for each command. Tests
-that start a new interpreter or send signals run `python -m meshd.cli` instead.
+One server process imports the modules that commands use, and then forks once per command. Tests
+that need a fresh interpreter or send signals run `python -m meshd.cli` instead.
 """
 
 from __future__ import annotations
@@ -26,15 +26,20 @@ from tempfile import mkdtemp
 from typing import IO, Any
 
 NETWORK = "NETNS"
-"""Variable of a command's environment that names its network namespace."""
+"""Environment variable that names the network namespace in which a command is to run."""
 
 CLONE_NEWNET = 0x40000000
+"""Flag of setns(2) that selects a network namespace."""
 
 
 def run(
     arguments: Sequence[str], environment: Mapping[str, str], within_s: int
 ) -> tuple[int, str, str]:
-    """Exit code, stdout and stderr of `meshd` with these arguments; TimeoutError."""
+    """Run `meshd` in a forked process, and return its exit code, stdout and stderr.
+
+    Raises:
+        TimeoutError: If the command does not finish within `within_s` seconds.
+    """
     socket_path, _ = _server()
     folder = Path(mkdtemp(dir=socket_path.parent))
     request = {
@@ -57,8 +62,9 @@ def run(
 
 @cache
 def _server() -> tuple[Path, IO[bytes]]:
-    """The socket of the server, and the pipe whose end stops it. The server is no child of this
-    process, since tests count these.
+    """Start the fork server, and return its socket path and a pipe that stops it when closed.
+
+    The server detaches from this process, because some tests count their child processes.
     """
     socket_path = Path(mkdtemp(prefix="forks-")) / "socket"
     process = subprocess.Popen(
@@ -79,7 +85,7 @@ def _serve(socket_path: str) -> None:
     import meshd.cli
     from meshd.adapters.libp2p.slim_import import import_libp2p
 
-    import_libp2p()  # as `meshd up` does, for daemons in the background
+    import_libp2p()  # Background daemons need this import, as in `meshd up`.
     import meshd.daemon.up
     from meshd.routing.warm_up import load_compiled
 
@@ -88,7 +94,7 @@ def _serve(socket_path: str) -> None:
             import_module(module.name)
     load_compiled()
     _build_parser_once()
-    gc.freeze()  # no fork scans these objects
+    gc.freeze()  # Keep the garbage collector of each fork from scanning these objects.
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     with socket.socket(socket.AF_UNIX) as listener:
         listener.bind(socket_path)
@@ -107,7 +113,7 @@ def _serve(socket_path: str) -> None:
 
 
 def _build_parser_once() -> None:
-    """Typer loads its validators at the first call: 0.2 s a command."""
+    """Parse one command line before forking, since Typer's first parse takes 0.2 s."""
     import typer.main
 
     from meshd.cli import app
@@ -129,19 +135,20 @@ def _run_request(connection: socket.socket) -> None:
     for number, name in ((1, "out"), (2, "err")):
         os.dup2(os.open(Path(request["folder"], name), os.O_WRONLY | os.O_CREAT), number)
     sys.argv = ["meshd", *request["arguments"]]
-    code, command_pid = 1, os.getpid()
+    code = 1
+    command_pid = os.getpid()
     try:
         from meshd.cli import main
 
         main()
     except SystemExit as ended:
         code = int(ended.code or 0)
-    except BaseException:  # noqa: BLE001 - as an interpreter ends
+    except BaseException:  # noqa: BLE001 - print a traceback, as the interpreter would
         traceback.print_exc()
     for stream in (sys.stdout, sys.stderr):
         if not stream.closed:
             stream.flush()
-    if os.getpid() == command_pid:  # not a daemon that it left in the background
+    if os.getpid() == command_pid:  # A daemon forked by the command must not reply too.
         connection.sendall(f"{code}\n".encode())
     os._exit(code)
 

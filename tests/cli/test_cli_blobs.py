@@ -1,4 +1,4 @@
-"""The `meshd blob` commands: put, get the whole blob or none of it, and list."""
+"""Tests `meshd blob put`, `ls` and `get`, which writes either the whole blob or nothing."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from protocols.cid import cid_of
 from tests.cli.conftest import MESHD, Homes, meshd
 
 ABSENT = cid_of(b"nobody put this")
+"""The CID of a blob that no daemon has."""
 
 
 @pytest.mark.parametrize("data", [b"", b"orbit", bytes(range(256)) * 12_000])

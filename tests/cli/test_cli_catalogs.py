@@ -1,4 +1,4 @@
-"""Catalogs on the command line: every format, several files, and folders."""
+"""Tests `--catalog` with every file format, with several files, and with folders."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from tests.cli.conftest import meshd
 from tests.sky.orbit_tables import T0, grid, operator_text, sgp4_states
 
 AT = "2026-01-01T00:10:00Z"
+"""The fixed time at which the catalogs are queried."""
 
 
 def tle(number: int, mean_anomaly_deg: float, raan_deg: float = 0.0) -> list[str]:

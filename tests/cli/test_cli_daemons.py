@@ -1,4 +1,4 @@
-"""Commands against real daemons: their output and their errors."""
+"""Tests the output and errors of commands that talk to real daemons."""
 
 from __future__ import annotations
 
@@ -15,10 +15,11 @@ from tests import patience
 from tests.cli.conftest import MESHD, CommandRun, Homes, meshd
 
 STRANGER = "12D3KooWAsYgiwNUWonytyTWzQ7DCJKrM3AqqYmVQzjABv6TTUrN"
+"""A valid node id that belongs to none of the test daemons."""
 
 
 def assert_refused(run: CommandRun, exit_code: int, code: str) -> None:
-    """One line on stderr with the reason, its code last; nothing on stdout."""
+    """Assert that a command failed with one stderr line ending in `code`, and no stdout."""
     assert (run.code, run.out) == (exit_code, ""), run
     assert run.err.startswith("meshd: ")
     assert run.err.endswith(f" [{code}]\n")
@@ -282,7 +283,7 @@ def test_json_is_data_alone(mesh: Homes, command: str) -> None:
 
 
 def assert_same_routes_offline(home: Path, sky: tuple[str, ...]) -> None:
-    """Routes from a daemon equal those that the command computes without one."""
+    """Assert that the daemon's routes equal those computed offline with the options `sky`."""
     ends = ("route", "London", "Sydney", "--at", "2026-01-01T01:00:00Z")
     for options in (
         ("--timeline", "20m"),
@@ -292,8 +293,9 @@ def assert_same_routes_offline(home: Path, sky: tuple[str, ...]) -> None:
     ):
         run = meshd(*ends, *options, "--json", home=home)
         assert run.code == 0, run.err
-        online, offline = run.json, meshd(*ends, *options, *sky, "--json").json
-        for answer in (online, offline):  # a daemon's plan starts earlier, and so do its contacts
+        online = run.json
+        offline = meshd(*ends, *options, *sky, "--json").json
+        for answer in (online, offline):  # The daemon's plan and contacts start earlier.
             answer.get("explain", {}).pop("contacts", None)
             answer.get("explain", {}).pop("ends", None)
         assert online == {key: offline[key] for key in online}, options
@@ -326,7 +328,9 @@ def test_a_daemon_with_a_sky_resolves_names_of_satellites(tmp_path: Path) -> Non
         later = meshd("route", "London", "Sydney", "--at", "+3h", "--json", home=home).json
         assert later["at"].startswith("2026-01-01T03:58")
         assert_same_routes_offline(home, sky[:2])
-        assert_refused(meshd("elements", home=home), 2, "bad-elements")  # a shell has none
+        assert_refused(
+            meshd("elements", home=home), 2, "bad-elements"
+        )  # a Walker shell has no elements
         assert_refused(meshd("elements", "new.tle", home=home), 2, "usage")
         absent = meshd("ping", "iridium-1-1", home=home)
         assert_refused(absent, 4, "unknown-node")

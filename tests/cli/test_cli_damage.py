@@ -1,4 +1,4 @@
-"""A home that has lost files, and text that would steer a terminal."""
+"""Tests recovery from lost files in a home folder, and the escaping of control characters."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ from pathlib import Path
 from tests.cli.conftest import meshd, up
 
 ODD = "n\x1b]0;x\x07\x9b2J\u202e[/b]\nfake row"
+"""A name with terminal escape sequences, a bidi override, rich markup and a newline."""
 
 
 def test_a_lost_store_is_made_anew_only_on_request(tmp_path: Path) -> None:
@@ -38,7 +39,8 @@ def test_a_lost_store_is_made_anew_only_on_request(tmp_path: Path) -> None:
 
 
 def test_no_command_prints_control_codes_of_others_and_json_keeps_them(tmp_path: Path) -> None:
-    home, file = tmp_path / "home", tmp_path / "job.json"
+    home = tmp_path / "home"
+    file = tmp_path / "job.json"
     script = ["sh", "-c", 'printf %s "$0" >&2; exit 1', ODD]
     file.write_text(
         json.dumps({"name": ODD, "kind": "command", "command": script, "range": [0, 1]})

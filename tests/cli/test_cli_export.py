@@ -1,4 +1,4 @@
-"""`meshd export`: complete files or none, new folders only, and refusals with a code."""
+"""Tests that `meshd export` writes files atomically, needs a new folder, and reports errors."""
 
 from __future__ import annotations
 
@@ -11,8 +11,13 @@ from sim.scenario.files import EXPERIMENTS
 from tests.cli.conftest import meshd
 
 ONEWEB = EXPERIMENTS / "oneweb-2025-09-23.tle"
+"""A TLE catalog of the real OneWeb constellation."""
+
 SKY = ("--constellation", "iridium", "--stations", "London,Sydney", "--for", "2m")
+"""Options that export two minutes of Iridium with two ground stations."""
+
 AT = ("--from", "2026-01-01T00:00:00Z")
+"""The option that fixes the start time of an export."""
 
 
 @pytest.mark.parametrize(
@@ -52,7 +57,8 @@ def test_an_exported_ion_plan_gives_the_same_route(tmp_path: Path) -> None:
         "route", "London", "Sydney", "--plan", path, "--at", "2026-01-01T00:01:00Z", "--json"
     )
     assert planned.json["hops"] == direct["hops"]
-    # A minute's range lines: half a minute of a few km/s on seven links.
+    # The exported ranges are per minute, so each of the seven links can be off by the distance
+    # covered in half a minute at a few km/s.
     assert planned.json["rtt_ms"] == pytest.approx(direct["rtt_ms"], abs=2.0)
 
 

@@ -1,4 +1,4 @@
-"""Help, the version, and completion in real shells."""
+"""Tests `--help`, `--version`, and tab completion in real shells."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ SCRIPTS = {
         words=(${=LINE}); CURRENT=$#words; _meshd_completion""",
     "fish": 'meshd completion fish | source; complete -C "$LINE"',
 }
+"""Scripts, by shell, that load meshd's completion and print the completions of $LINE."""
 
 
 def offered(*words: str) -> list[str]:

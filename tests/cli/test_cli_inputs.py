@@ -1,6 +1,6 @@
-"""Bad inputs to one live daemon: each gets a code and a message, and the daemon keeps running.
+"""Tests that a daemon rejects each bad input with a code and a message, and keeps running.
 
-`make test ARGS='-vv -n 0 -k bad_input'` prints them with their codes.
+`make test ARGS='-vv -n 0 -k bad_input'` lists the inputs with their codes.
 """
 
 from __future__ import annotations
@@ -20,8 +20,13 @@ from tests.cli.conftest import Homes
 from tests.patience import until
 
 START = '(func (export "_start")'
+"""The opening of a WebAssembly entry function, in the text format."""
+
 OTHER = "12D3KooWAsYgiwNUWonytyTWzQ7DCJKrM3AqqYmVQzjABv6TTUrN"
+"""A valid node id that belongs to none of the test daemons."""
+
 ABSENT = "bafkreigh2akiscaildcqabsyg3dfr6chu3fgpregiymsck7e7aqa4s52zy"
+"""The CID of a blob that no daemon has."""
 
 
 def submit(client: Client, **more: Any) -> object:
@@ -47,7 +52,7 @@ def connect_with_wrong_id(client: Client) -> object:
 
 
 def wasm(client: Client, body: str, pages: int = 1) -> None:
-    """Run a module and raise the error with which its job failed."""
+    """Run a WebAssembly module as a job, and raise the error with which the job failed."""
     module = wat2wasm(f'(module {body} (memory (export "memory") {pages}))')
     spec = {"name": "j", "kind": "wasm", "shards": [{}], "limits": {"wall_s": 1.0}}
     job = client.post("/v1/jobs", spec=spec | {"model": client.put_blob(module)}, id=None)["job"]
@@ -86,6 +91,7 @@ INPUTS: dict[str, tuple[Callable[[Client], object], str]] = {
     "one id for two jobs": (submit_id_twice, "job-exists"),
     "unknown key": (lambda c: c.post("/v1/ping", node="dave", pong=1), "bad-request"),
 }
+"""Bad requests by description, each with the error code that it must produce."""
 
 
 @pytest.mark.parametrize("name", INPUTS, ids=lambda name: f"{name}: {INPUTS[name][1]}")
@@ -100,9 +106,10 @@ def test_a_bad_input_has_a_code(daemons: Homes, name: str) -> None:
 
 @pytest.mark.linux("prlimit of another process")
 def test_a_daemon_without_file_descriptors_logs_one_line(daemons: Homes) -> None:
-    """One line, not a traceback for each connection that it cannot accept."""
+    """The daemon must not log a traceback for each connection that it cannot accept."""
     resource = pytest.importorskip("resource")
-    home, pid = daemons["dave"], daemons.facts["dave"]["pid"]
+    home = daemons["dave"]
+    pid = daemons.facts["dave"]["pid"]
     log = home / "daemon.log"
     before = log.stat().st_size
     limits = resource.prlimit(pid, resource.RLIMIT_NOFILE)

@@ -1,4 +1,4 @@
-"""The `meshd job` commands: submit, run on other nodes, and fetch the results."""
+"""Tests the `meshd job` commands: submitting, running on other nodes and fetching results."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ kind = "command"
 command = ["echo", "shard {shard} of {shards}"]
 shards = 3
 """
+"""A job file with three shards, each of which prints its index."""
 
 UPPER = """
 name = "upper"
@@ -34,6 +35,7 @@ command = ["tr", "a-z", "A-Z"]
 input = "words.txt"
 shards = 2
 """
+"""A job file that converts words.txt to upper case in two shards."""
 
 
 def write(path: Path, text: str) -> str:
@@ -147,7 +149,7 @@ def test_an_interrupted_submission_reports_that_the_job_continues(
     with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
         assert process.stderr is not None
         until(lambda: "goes-on" in jobs_of(mesh["bob"]), 30)
-        time.sleep(1)  # until it watches
+        time.sleep(1)  # Give the command time to start watching.
         process.send_signal(signal.SIGINT)
         errors = process.stderr.read()
     assert process.returncode == 130
@@ -159,7 +161,7 @@ async def test_an_unconfirmed_cancellation_is_reported_as_pending(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     async def still_runs(job: str) -> dict[str, Any]:
-        """The other replicas of the job are out of reach."""
+        """Respond like a daemon that cannot reach the job's other guardians."""
         return {"job": job, "status": "running", "guardians": ["a", "b", "c"]}
 
     app = control_app([Operation("POST", "/v1/jobs/{job}/cancel", "", still_runs)])

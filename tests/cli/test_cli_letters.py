@@ -1,4 +1,4 @@
-"""Letters between real daemons: alice - bob - carol in a line, and three that are killed."""
+"""Tests letters between real daemons, including daemons that are killed during delivery."""
 
 from __future__ import annotations
 
@@ -69,7 +69,8 @@ def test_letters_that_cannot_be_sent(mesh: Homes, tmp_path: Path) -> None:
 
 
 def test_a_stream_is_read_in_the_order_it_was_sent_in(mesh: Homes) -> None:
-    alice, carol = Mesh(mesh["alice"]), Mesh(mesh["carol"])
+    alice = Mesh(mesh["alice"])
+    carol = Mesh(mesh["carol"])
     for number in range(20):
         alice.send("carol", str(number).encode(), "stream", stream="s", wait=False)
     bodies = [letter.body for letter in islice(carol.receive("stream", wait_s=20), 20)]
@@ -77,7 +78,8 @@ def test_a_stream_is_read_in_the_order_it_was_sent_in(mesh: Homes) -> None:
 
 
 async def test_a_trio_program_reads_while_another_writes(mesh: Homes) -> None:
-    bob, carol = AsyncMesh(mesh["bob"]), AsyncMesh(mesh["carol"])
+    bob = AsyncMesh(mesh["bob"])
+    carol = AsyncMesh(mesh["carol"])
     bodies: list[bytes] = []
     with patience.fail_after(30):
         async with trio.open_nursery() as nursery:
@@ -98,7 +100,7 @@ async def test_a_trio_program_reads_while_another_writes(mesh: Homes) -> None:
 
 
 class Line:
-    """Three daemons a - b - c that a test may kill and start again."""
+    """A chain of three daemons, a - b - c, which a test can kill and restart."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -133,7 +135,7 @@ def test_letters_outlive_a_kill_of_every_daemon_on_their_path(line: Line) -> Non
     line.kill("c")
     names = [a.send("c", f"letter {n}".encode(), wait=False, stream="s") for n in range(10)]
     time.sleep(0.5)
-    line.kill("b")  # it has some of them in custody
+    line.kill("b")  # b has custody of some of the letters
     line.kill("a")
     for name in "abc":
         line.start(name)
@@ -146,6 +148,6 @@ def test_letters_outlive_a_kill_of_every_daemon_on_their_path(line: Line) -> Non
         if letter.body == b"letter 9":
             break
     (last,) = Mesh(line.home("c")).read(wait_s=1.0, count=16)
-    assert last.body == b"letter 9"  # read, and not taken; no letter was delivered twice
+    assert last.body == b"letter 9"  # read but not acknowledged; no duplicate delivery
     assert list(dict.fromkeys(bodies)) == [f"letter {n}" for n in range(10)]
     assert len(names) == 10 and len(bodies) <= 11

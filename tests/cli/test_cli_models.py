@@ -1,4 +1,4 @@
-"""Models as exporters write them, whole and split, against onnxruntime on the same files."""
+"""Tests exported ONNX models, whole and split, against onnxruntime run on the same files."""
 
 from __future__ import annotations
 
@@ -20,12 +20,19 @@ from protocols.errors import MeshError
 from tests.bench.line import Line, line
 from tests.cli.conftest import CommandRun, meshd, up
 
-WIDTH, LAYERS, LABELS = 64, 3, ["a", "=b", "c"]
+WIDTH = 64
+"""Number of features in the input and in each hidden layer of the test classifier."""
+
+LAYERS = 3
+"""Number of hidden layers in the test classifier."""
+
+LABELS = ["a", "=b", "c"]
+"""Class labels of the test classifier. One of them looks like a spreadsheet formula."""
 
 
 @pytest.fixture(scope="module")
 def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Line]:
-    """The second daemon claims an accelerator that does not start."""
+    """Start two linked daemons, of which the second offers an accelerator that fails to start."""
     with line(tmp_path_factory.mktemp("models"), 1, "--accelerator", "cpu") as daemons:
         daemons.facts.append(up(daemons.home(1), "--name", "n1", "--accelerator", "standin"))
         daemons.join()
@@ -33,8 +40,13 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Line]:
 
 
 def classifier(folder: Path, rows: int | str = "N") -> dict[str, Any]:
-    """Quantised weights in a file each, a scalar input, and a map for each row; its input."""
-    rng, node = np.random.default_rng(1), helper.make_node
+    """Write a test classifier to `folder`, and return input arrays for it.
+
+    The model has quantised weights in external files, a scalar input, and a map output for each
+    row.
+    """
+    rng = np.random.default_rng(1)
+    node = helper.make_node
     widths = [WIDTH] * LAYERS + [len(LABELS)]
     weights = {
         f"q{n}": rng.integers(-9, 9, (WIDTH, width), np.int8) for n, width in enumerate(widths)

@@ -1,4 +1,4 @@
-"""Commands without a daemon: routes from a sky, job files, joined results, and light imports."""
+"""Tests commands without a daemon: offline routes, job files, joined results and lazy imports."""
 
 from __future__ import annotations
 
@@ -21,11 +21,14 @@ from tests import patience
 from tests.cli.conftest import meshd
 
 AT = "2026-01-01T00:00:00Z"
+"""The fixed time of the offline queries."""
+
 HEAVY = ("trio", "libp2p", "onnxruntime", "starlette", "hypercorn")
+"""Modules that are slow to import, and that commands without a daemon must not load."""
 
 
 def run_and_list_imports(*arguments: str) -> tuple[int, str]:
-    """Exit code and heavy modules of a process that has run one command."""
+    """Run a command in a new interpreter; return its exit code and the `HEAVY` modules loaded."""
     script = (
         "import sys\n"
         f"sys.argv = ['meshd', *{list(arguments)!r}]\n"

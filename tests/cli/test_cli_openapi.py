@@ -1,4 +1,4 @@
-"""Answers of a live daemon are checked against the OpenAPI description of the control API."""
+"""Tests a live daemon's responses against the OpenAPI description of the control API."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from meshd.daemon.api import OPERATIONS, describe
 from tests.cli.conftest import Homes, meshd
 
 ECHO = 'name = "echo"\nkind = "command"\ncommand = ["echo", "hello"]\n'
+"""A job file with one shard that prints "hello"."""
 
 
 def test_the_description_is_openapi() -> None:
@@ -26,7 +27,7 @@ def test_operations_have_names_of_their_own() -> None:
 
 
 def check(path: str, answer: Any, method: str = "get") -> None:
-    """Check that the answer fits its schema and has no other field."""
+    """Check that a response matches its OpenAPI schema and has no undocumented fields."""
     description = describe()
     operation = description["paths"][path][method]
     (success,) = (code for code in operation["responses"] if code != "default")
@@ -47,6 +48,7 @@ def alice(mesh: Homes, tmp_path_factory: pytest.TempPathFactory) -> Client:
 
 
 NAMES = ("status", "id", "peers", "nodes", "table", "letters", "jobs", "blobs", "openapi.json")
+"""API resources under `/v1/` that can be fetched without parameters."""
 
 
 @pytest.mark.parametrize("name", NAMES)

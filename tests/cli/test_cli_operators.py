@@ -1,4 +1,4 @@
-"""The `meshd operator` commands: keys, certificates, revocations, capabilities; and open mode."""
+"""Tests open mode and `meshd operator`: keys, certificates, revocations and capabilities."""
 
 from __future__ import annotations
 
@@ -10,6 +10,7 @@ import pytest
 from tests.cli.conftest import Homes, meshd
 
 NODE = "12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB"
+"""A valid node id that belongs to none of the test daemons."""
 
 
 @pytest.fixture
@@ -81,7 +82,8 @@ def test_open_mode_is_reported_by_log_status_and_doctor(daemons: Homes) -> None:
 
 
 def test_bootstrap_addresses_are_added_and_removed(daemons: Homes) -> None:
-    home, address = daemons["dave"], f"/ip4/192.0.2.7/tcp/4001/p2p/{NODE}"
+    home = daemons["dave"]
+    address = f"/ip4/192.0.2.7/tcp/4001/p2p/{NODE}"
     assert "no bootstrap nodes" in meshd("bootstrap", "ls", home=home).err
     assert meshd("bootstrap", "add", address, home=home).code == 0
     assert meshd("bootstrap", "ls", "--json", home=home).json == [

@@ -1,4 +1,4 @@
-"""Programs, files and results as people have them, on real daemons."""
+"""Tests jobs with typical user programs, input files and result formats on real daemons."""
 
 from __future__ import annotations
 

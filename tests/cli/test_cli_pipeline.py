@@ -1,4 +1,4 @@
-"""A model in stages over real daemons, one of which is killed while it works on its stage."""
+"""Tests a pipelined model on real daemons, one of which is killed while running its stage."""
 
 from __future__ import annotations
 
@@ -23,12 +23,14 @@ from tests.cli.conftest import meshd, up
 from tests.patience import Patience
 
 WORKERS = ("ada", "bea", "cyd")
+"""Names of the daemons that run the stages."""
+
 TURNS = 1_500_000
-"""Iterations of the loop in the second stage: some seconds."""
+"""Number of loop iterations in the model's second stage, enough to take a few seconds."""
 
 
 def slow_model() -> bytes:
-    """y = tanh(x W) V, with a slow loop between that adds next to nothing."""
+    """Return an ONNX model of y = tanh(x W) V, slowed by a loop that barely affects the result."""
     rng = np.random.default_rng(5)
     weights = {name: rng.normal(size=(64, 64)).astype(np.float32) for name in "WV"}
     weights |= {"turns": np.int64(TURNS), "true": np.bool_(True), "tiny": np.float32(1e-9)}
@@ -64,7 +66,7 @@ def slow_model() -> bytes:
 
 @pytest.fixture(scope="module")
 def workers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, Any]]:
-    """Three workers of one slot, all joined, and a submitter without slots."""
+    """Start a fully connected mesh of three one-slot workers and a submitter without slots."""
     folder = tmp_path_factory.mktemp("crew")
     facts: dict[str, Any] = {}
     try:
@@ -125,7 +127,7 @@ def test_a_pipeline_gives_the_models_result_though_a_stage_is_killed(
 
 
 def _wait_for_holder(sue: Mesh, job: str, stage: str) -> str:
-    """The node that runs a shard of this stage, once there is one."""
+    """Wait until a shard of this stage is running, and return its node."""
     deadline = Patience(60)
     while not deadline.is_over():
         for row in sue.job(job)["shard_list"]:

@@ -1,4 +1,4 @@
-"""`meshd job plan` and `explain`: where shards go, with the reason for each node."""
+"""Tests that `meshd job plan` and `explain` show each placement with a reason for each node."""
 
 from __future__ import annotations
 

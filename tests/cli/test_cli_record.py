@@ -1,4 +1,4 @@
-"""`meshd up --record` with real daemons: a replay repeats their decisions."""
+"""Tests that replaying a `meshd up --record` recording reproduces the daemon's decisions."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ from tests import patience
 from tests.cli.conftest import CommandRun, meshd
 
 ECHO = 'kind = "command"\ncommand = ["echo", "hello"]\nshards = 3\n'
+"""A job file with three shards that print "hello"."""
 
 
 def meshsim(*arguments: str) -> CommandRun:
@@ -34,8 +35,12 @@ def meshsim(*arguments: str) -> CommandRun:
 
 @pytest.mark.long
 def test_recorded_daemons_replay_the_same_stopped_or_killed(tmp_path: Path) -> None:
-    """Ann has a sky, bob has none. They link, answer requests and run a job; bob is killed."""
-    ann, bob = tmp_path / "ann", tmp_path / "bob"
+    """Two daemons link, serve requests and run a job before ann is stopped and bob is killed.
+
+    Only ann has a constellation.
+    """
+    ann = tmp_path / "ann"
+    bob = tmp_path / "bob"
     sky = ("--constellation", "iridium", "--stations", "London", "--city", "London")
     facts = {}
     for home, flags in ((ann, sky), (bob, ("--allow-command", "--slots", "2"))):
@@ -68,7 +73,8 @@ def test_recorded_daemons_replay_the_same_stopped_or_killed(tmp_path: Path) -> N
 
 
 def test_the_key_is_not_in_the_recording(tmp_path: Path) -> None:
-    home, path = tmp_path / "home", tmp_path / "a.rec"
+    home = tmp_path / "home"
+    path = tmp_path / "a.rec"
     assert meshd("up", "-d", "--record", str(path), home=home).code == 0
     assert meshd("down", home=home).code == 0
     seed = load_or_create(home / "identity.key").seed()

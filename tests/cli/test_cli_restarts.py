@@ -1,4 +1,4 @@
-"""What a home remembers, and what daemons say of names, clocks and copies."""
+"""Tests settings that persist across restarts, and reports on names, clocks and copied homes."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_a_free_port_of_a_short_address_is_taken_again(homes: list[Path]) -> Non
 def test_a_start_that_fails_is_not_remembered(homes: list[Path]) -> None:
     assert meshd("up", "-d", "--constellation", "iridum", home=homes[0]).code == 4
     run = meshd("up", "-d", "--listen", "192.0.2.77:4001", home=homes[0])
-    assert "is not of this machine" in run.err and "[cannot-listen]" in run.err
+    assert "is not an address of this machine" in run.err and "[cannot-listen]" in run.err
     assert not (homes[0] / "config.toml").exists()
 
 

@@ -1,4 +1,4 @@
-"""`meshd serve`, `infer`, `model`, `forward` and `expose`, as a person types them."""
+"""Tests `meshd serve`, `infer`, `model`, `forward` and `expose` from the command line."""
 
 from __future__ import annotations
 
@@ -20,7 +20,13 @@ from tests.cli.test_cli_daemons import assert_refused
 pytestmark = pytest.mark.long
 
 MODEL = str(DIGITS / "digits.onnx")
-IMAGES, LABELS = np.load(DIGITS / "images.npy")[:5], np.load(DIGITS / "labels.npy")[:5].tolist()
+"""The path of the example digit classifier."""
+
+IMAGES = np.load(DIGITS / "images.npy")[:5]
+"""Five sample images for the digit classifier."""
+
+LABELS = np.load(DIGITS / "labels.npy")[:5].tolist()
+"""The correct digit for each of `IMAGES`."""
 
 
 def piped(data: bytes, home: Path) -> list[int]:
@@ -31,7 +37,9 @@ def piped(data: bytes, home: Path) -> list[int]:
 
 
 def test_a_model_is_served_asked_in_every_way_and_stopped(mesh: Homes, tmp_path: Path) -> None:
-    alice, frames, out = mesh["alice"], tmp_path / "frames.npy", tmp_path / "out.json"
+    alice = mesh["alice"]
+    frames = tmp_path / "frames.npy"
+    out = tmp_path / "out.json"
     np.save(frames, IMAGES)
     assert meshd("serve", MODEL, "--on", "carol", home=alice).out == "digits is served on carol\n"
     try:

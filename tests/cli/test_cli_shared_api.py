@@ -1,4 +1,4 @@
-"""The control API over TCP: every request needs a capability that allows it."""
+"""Tests that every control API request over TCP needs a capability that allows it."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def acme(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture(scope="module")
 def shared(tmp_path_factory: pytest.TempPathFactory, acme: Path) -> Iterator[str]:
-    """A daemon of acme, and the TCP address of its API."""
+    """Start a daemon certified by the operator acme, and yield the TCP address of its API."""
     home = tmp_path_factory.mktemp("homes") / "erin"
     with socket.create_server(("127.0.0.1", 0)) as free:
         address = f"127.0.0.1:{free.getsockname()[1]}"

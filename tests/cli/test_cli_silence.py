@@ -1,4 +1,4 @@
-"""A neighbour notices a daemon that is stopped (SIGSTOP), and links again after SIGCONT."""
+"""Tests that a neighbour detects a daemon frozen by SIGSTOP, and reconnects after SIGCONT."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.patience import until
 
 @pytest.fixture
 def pair(tmp_path: Path) -> Iterator[dict[str, Any]]:
-    """Home and facts of two daemons; neither stays stopped after the test."""
+    """Start two linked daemons, yield their identities and homes, and unfreeze them afterwards."""
     facts: dict[str, Any] = {}
     for name in ("ann", "ben"):
         home = tmp_path / name
@@ -36,18 +36,18 @@ def peers(daemon: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 def state(daemon: dict[str, Any], name: str) -> str:
-    """The state of a node in the view of a daemon."""
+    """Return the membership state of the node `name` as `daemon` sees it."""
     rows = meshd("nodes", "--json", home=daemon["folder"]).json
     return next((str(row["state"]) for row in rows if row["name"] == name), "unknown")
 
 
 def test_a_stopped_process_is_noticed_and_linked_again(pair: dict[str, Any]) -> None:
-    ann, ben = pair["ann"], pair["ben"]
+    ann = pair["ann"]
+    ben = pair["ben"]
     until(lambda: len(peers(ann)) == 1 and state(ann, "ben") == "alive", 10)
     os.kill(ben["pid"], signal.SIGSTOP)
-    until(
-        lambda: peers(ann) == [], 10
-    )  # two heartbeats, and the time of a command on a busy computer
+    # Allow for two heartbeats, plus the time that a command takes on a busy machine.
+    until(lambda: peers(ann) == [], 10)
     until(lambda: state(ann, "ben") == "gone", 10)
     os.kill(ben["pid"], signal.SIGCONT)
     until(lambda: len(peers(ann)) == 1 and len(peers(ben)) == 1, 30)

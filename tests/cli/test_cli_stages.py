@@ -1,4 +1,4 @@
-"""Jobs with stages and WebAssembly on real daemons, by command and by Python client."""
+"""Tests multi-stage and WebAssembly jobs on real daemons, through the CLI and Python client."""
 
 from __future__ import annotations
 
@@ -36,6 +36,7 @@ CAT = """
         (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 8)))
         (br $more))))))
 """
+"""A WebAssembly module, in the text format, that copies stdin to stdout."""
 
 SORTED = """
 [stages.pass]
@@ -58,8 +59,13 @@ command = ["sh", "-c", "sort -m in/0 in/1 in/2"]
 after = ["sort"]
 takes = "all"
 """
+"""A job file whose three stages copy, sort and merge the lines of words.txt."""
+
 SPIN = '(module (func (export "_start") (loop $on (br $on))))'
+"""A WebAssembly module, in the text format, that loops forever."""
+
 WORDS = [f"word {number * 7919 % 1000:03}\n" for number in range(300)]
+"""Unsorted input lines for the `SORTED` job."""
 
 
 @pytest.fixture
@@ -95,7 +101,7 @@ def test_a_program_submits_waits_and_reads(mesh: Homes, folder: Path) -> None:
     assert other.value.code == "job-exists"
     with pytest.raises(InputError) as refused:
         bob.submit(Job(kind="wasm", command=("x",), deadline_s=-1), None, folder)
-    assert refused.value.message.count("\n") == 1  # two faults
+    assert refused.value.message.count("\n") == 1  # one line for each of two errors
 
 
 @pytest.mark.parametrize(
@@ -164,7 +170,7 @@ def test_a_job_whose_runs_never_agree_reports_that_it_is_stalled(mesh: Homes, fo
     (folder / "date.toml").write_text(text)
     run = meshd("job", "submit", str(folder / "date.toml"), home=mesh["bob"])
     reason = r"is stalled: each run of shard 0 puts out something else: (\d+) runs, none alike"
-    (runs,) = re.findall(reason, run.err)  # nodes are asked again meanwhile
+    (runs,) = re.findall(reason, run.err)  # the shard is retried meanwhile
     assert run.code == 6 and int(runs) >= 2, run
 
 
@@ -209,7 +215,7 @@ def test_logs_are_followed_from_another_node(mesh: Homes, folder: Path) -> None:
 
 @pytest.mark.long
 def test_links_are_answered_while_every_worker_spins(mesh: Homes, tmp_path: Path) -> None:
-    """Shards that never end still run when every ping has been answered."""
+    """Daemons answer every ping while endless shards occupy all of their slots."""
     (tmp_path / "spin.wasm").write_bytes(wat2wasm(SPIN))
     text = (
         'kind = "wasm"\nmodel = "spin.wasm"\nshards = 12\nestimate_s = 9\nlimits = {wall_s = 300}\n'

@@ -1,4 +1,4 @@
-"""Tables for people fit 100 columns."""
+"""Tests that tables drop optional columns to fit a width of 100 characters."""
 
 from __future__ import annotations
 

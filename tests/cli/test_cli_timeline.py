@@ -1,4 +1,4 @@
-"""`meshd route`: timelines, alternative paths, explanations, plots, and contact plans."""
+"""Tests `meshd route` with timelines, disjoint paths, explanations, plots and contact plans."""
 
 from __future__ import annotations
 
@@ -16,7 +16,11 @@ from tests.cli.conftest import MESHD, meshd
 from tests.patience import until
 
 AT = ("--at", "2026-01-01T00:00:00Z")
+"""The option that fixes the departure time of a route."""
+
 KUIPER = ("--constellation", "hypatia:kuiper_630")
+"""The option that selects Hypatia's Kuiper constellation."""
+
 PLAN = """\
 a contact +0 +3600 1 2 100000
 a contact +0 +3600 2 1 100000
@@ -25,6 +29,7 @@ a contact +60 +120 2 3 1000
 a contact +60 +120 3 2 1000
 a range +0 +120 2 3 1.5
 """
+"""An ION contact plan in which node 3 is reachable only during the second minute."""
 
 
 @pytest.fixture
@@ -68,8 +73,10 @@ def test_table_summary_and_figure_agree(step: tuple[str, ...], tmp_path: Path) -
 
 
 def test_several_pairs_and_skies_share_one_table_and_one_figure(tmp_path: Path) -> None:
-    figure, skies = tmp_path / "rtt.svg", ("iridium", "D:4000:60:24/4/1")
-    places, span = ("London", "Sydney", "Paris", "Tokyo"), (*AT, "--timeline", "30s")
+    figure = tmp_path / "rtt.svg"
+    skies = ("iridium", "D:4000:60:24/4/1")
+    places = ("London", "Sydney", "Paris", "Tokyo")
+    span = (*AT, "--timeline", "30s")
     options = (f"--constellation={sky}" for sky in skies)
     run = meshd("route", *places, *options, *span, "--step", "10s", "--csv", "--plot", str(figure))
     rows = list(csv.DictReader(run.out.splitlines()))
@@ -138,7 +145,8 @@ def test_a_stable_path_reports_its_extra_delay() -> None:
 @pytest.mark.parametrize("by", ["hops", "energy"])
 def test_other_objectives(by: str) -> None:
     ends = ("route", "London", "New York", "--constellation", "starlink-1", *AT, "--json")
-    quick, other = meshd(*ends).json, meshd(*ends, "--by", by).json
+    quick = meshd(*ends).json
+    other = meshd(*ends, "--by", by).json
     assert other["by"] == by
     assert other["rtt_ms"] >= quick["rtt_ms"]
     assert by != "hops" or other["hops"] <= quick["hops"]
@@ -200,7 +208,7 @@ def test_a_contact_plan_needs_no_orbits(plan_file: str) -> None:
 @pytest.mark.parametrize(
     ("arguments", "exit_code", "code"),
     [
-        (("--timeline", "1h", "--plot", "x.png"), 2, "usage"),  # a daemon draws nothing
+        (("--timeline", "1h", "--plot", "x.png"), 2, "usage"),  # --plot only works offline
         ((*KUIPER, "--step", "1s"), 2, "usage"),
         ((*KUIPER, "--by", "stable"), 2, "usage"),
         ((*KUIPER, "--by", "beauty"), 2, "bad-objective"),
@@ -225,7 +233,9 @@ def test_invalid_route_options_are_refused(
 def test_an_interrupted_timeline_leaves_quietly() -> None:
     command = [*MESHD, "route", "Manila", "Dalian", *KUIPER, "--timeline", "24h"]
     process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True)
-    until(lambda: psutil.Process(process.pid).cpu_times().user > 2.0, 60.0)  # a day takes far more
+    until(
+        lambda: psutil.Process(process.pid).cpu_times().user > 2.0, 60.0
+    )  # a day takes far longer
     process.send_signal(signal.SIGINT)
     out, err = patience.communicate(process, 20)
     assert (process.returncode, out) == (130, "")
@@ -233,7 +243,7 @@ def test_an_interrupted_timeline_leaves_quietly() -> None:
 
 
 def test_a_route_that_opens_in_hours_is_found(tmp_path: Path) -> None:
-    """Two nodes whose first contact is in five hours."""
+    """The search looks far enough ahead for two nodes whose first contact is in five hours."""
     plan = tmp_path / "late.ionrc"
     lines = ["@ 2026/06/28-12:00:00", "a contact +0 +60 1 3 1000", "a contact +0 +60 3 1 1000"]
     lines += ["a range +0 +60 1 3 0.01"]

@@ -1,4 +1,4 @@
-"""`meshd topology`: metrics, a saved plan, and the differences from it."""
+"""Tests the metrics of `meshd topology`, saving a plan, and comparing with a saved plan."""
 
 from __future__ import annotations
 
@@ -21,6 +21,7 @@ KEYS = {
     "plan_bytes",
     "seconds",
 }
+"""Keys that the JSON output of `meshd topology` must contain."""
 
 
 def run_topology(
@@ -67,9 +68,10 @@ def test_topology_prints_metrics_and_compares_with_a_saved_plan(
 def test_changes_by_newer_elements_are_counted(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
-    """Yesterday's catalogue had one satellite less."""
+    """The older catalog has one satellite fewer than the newer one."""
     lines = (EXPERIMENTS / "oneweb-2025-09-23.tle").read_text().splitlines(keepends=True)
-    today, yesterday = tmp_path / "today.tle", tmp_path / "yesterday.tle"
+    today = tmp_path / "today.tle"
+    yesterday = tmp_path / "yesterday.tle"
     today.write_text("".join(lines[:300]))
     yesterday.write_text("".join(lines[3:300]))
     options = (str(today), "--for", "10m", "--against", str(yesterday), "--json")

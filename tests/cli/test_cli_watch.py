@@ -1,4 +1,4 @@
-"""Watching a daemon: events, metrics, the doctor, and notifications to systemd."""
+"""Tests the monitoring of a daemon: events, metrics, `meshd doctor` and systemd notifications."""
 
 from __future__ import annotations
 
@@ -78,7 +78,10 @@ def test_a_browser_gets_server_sent_events(mesh: Homes) -> None:
 
 
 def samples(text: str) -> dict[tuple[str, str], float]:
-    """Every sample by its name and the values of its labels, in the order of the labels' names."""
+    """Parse Prometheus metrics into values keyed by metric name and joined label values.
+
+    The label values are joined with commas, in the alphabetical order of the label names.
+    """
     return {
         (sample.name, ",".join(value for _, value in sorted(sample.labels.items()))): sample.value
         for family in text_string_to_metric_families(text)
@@ -104,7 +107,7 @@ def test_metrics_are_those_of_the_daemon(mesh: Homes) -> None:
 
 @contextmanager
 def running(home: Path, *flags: str, **variables: str) -> Iterator[subprocess.Popen[str]]:
-    """A daemon in the foreground, terminated at the end."""
+    """Run a daemon in the foreground, and terminate it when the block exits."""
     process = subprocess.Popen(
         [*MESHD, "up", "--home", str(home), *flags],
         stderr=subprocess.PIPE,
@@ -115,7 +118,7 @@ def running(home: Path, *flags: str, **variables: str) -> Iterator[subprocess.Po
         yield process
     finally:
         if process.poll() is None:
-            process.terminate()  # a second time would kill it
+            process.terminate()  # A second SIGTERM would kill it.
         patience.communicate(process, WITHIN_S)
 
 

@@ -1,4 +1,4 @@
-"""A start is awaited as long as it works, and no longer."""
+"""Tests that `meshd up --detach` waits for a starting daemon only while it makes progress."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ def test_a_watchdog_counts_from_the_last_progress() -> None:
 def test_a_start_that_works_for_ten_minutes_is_given_up_a_minute_later(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    seconds, work = itertools.count(), iter(range(600))
+    seconds = itertools.count()
+    work = iter(range(600))
     clock = SimpleNamespace(monotonic=lambda: next(seconds), sleep=lambda _: None)
     monkeypatch.setattr(detach, "time", clock)
     monkeypatch.setattr(detach, "processor_seconds", lambda _: next(work, 599))
@@ -41,5 +42,5 @@ def test_a_start_that_works_for_ten_minutes_is_given_up_a_minute_later(
     assert next(seconds) == 661
     assert capsys.readouterr().err.splitlines()[:2] == [
         "meshd: compiling the kernels: 3 of 9",
-        "waiting for the daemon to start: 9 s of processor time",
+        "waiting for the daemon to start: 9 s of CPU time",
     ]

@@ -1,4 +1,4 @@
-"""The entry point of the commands while they are still loading."""
+"""Tests that Ctrl-C is handled cleanly while a command is still importing its modules."""
 
 from __future__ import annotations
 

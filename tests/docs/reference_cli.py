@@ -1,4 +1,4 @@
-"""The page of all commands, from the typer applications themselves."""
+"""Generates the command reference, `docs/reference/cli.md`, from the Typer applications."""
 
 from __future__ import annotations
 
@@ -12,16 +12,21 @@ import meshd.cli
 import sim.cli
 from tests.docs.markdown_tables import anchor, code, page, table
 
-_DEFAULT = re.compile(r"\s*\[([^\]]+)\]")
-"""Where a default is computed, the help text has it: `Disk for blobs, in MB [2048].`"""
+_DEFAULT = re.compile(r" Default: (.+)\.$| \[(?:default: )?([^\]]+)\](?=[.;]|$)")
+"""Pattern for a default that a help text states, as `Default: now.` at its end or as `[now]`.
+
+Brackets that are part of an argument's syntax, as in `[HOST:]PORT`, do not match.
+"""
 
 INTRODUCTION = """\
-`meshd` runs daemons and asks them, `meshsim` runs experiments. `--help` prints the same texts. With
-`--json` a command prints only data on standard output; messages go to standard error.
-[Errors](errors.md) lists exit codes and error codes."""
+`meshd` starts and controls daemons, and `meshsim` runs experiments. `--help` prints the same text
+as this page. With `--json`, a command prints only data on standard output, and messages go to
+standard error. [Errors](errors.md) lists the exit codes and error codes."""
+"""Opening paragraph of the command reference."""
 
 
 def render() -> str:
+    """Return the command reference as Markdown."""
     apps = {"meshd": meshd.cli.app, "meshsim": sim.cli.app}
     commands = [
         command
@@ -42,7 +47,7 @@ def render() -> str:
 
 
 def _commands(name: str, command: Any) -> Iterator[tuple[str, Any]]:
-    """Every command below this one by its full name, groups themselves left out."""
+    """Yield the full name and object of every visible command, descending into groups."""
     if not hasattr(command, "commands"):
         yield name, command
         return
@@ -78,9 +83,10 @@ def _section(name: str, command: Any) -> str:
 
 
 def _placeholder(argument: Any) -> str:
+    """Return an argument as a usage line shows it, such as `FILE` or `[NODE]`."""
     name = str(argument.metavar or argument.name.upper())
-    name += "..." if argument.nargs == -1 else ""
-    return name if argument.required else f"[{name}]"
+    name += "..." if argument.nargs == -1 and "..." not in name else ""
+    return name if argument.required or name.startswith("[") else f"[{name}]"
 
 
 def _spelling(option: Any) -> str:
@@ -88,11 +94,14 @@ def _spelling(option: Any) -> str:
 
 
 def _meaning(parameter: Any) -> tuple[str, str]:
-    """Default and meaning. A default that the help text has is taken out of it."""
+    """Return the "default" and "meaning" cells for an option or argument.
+
+    A default that is stated in the help text is moved from the text to its own cell.
+    """
     text = str(parameter.help or "")
     if found := _DEFAULT.search(text):
-        return found[1], _DEFAULT.sub("", text)
+        return found[1] or found[2], _DEFAULT.sub("", text)
     default = parameter.default
-    if callable(default) or default in (None, False, "", (), []):
+    if callable(default) or default is False or default in (None, "", (), []):
         return "", text
     return code(str(default)), text
