@@ -1,4 +1,4 @@
-"""Builds the specification of a job: inputs are cut into shards, and files named as blobs."""
+"""Builds a job's specification: splits its inputs into shards and turns its files into blobs."""
 
 from __future__ import annotations
 
@@ -18,21 +18,33 @@ from protocols.errors import InputError
 from protocols.jobspec import CPU, JobSpec, Limits
 
 MEMORY_BY_MODEL_SIZE = 2
-"""What a model may take beyond the usual limit, in times its size: as read, and as packed."""
+"""Memory added to the default limit for a large model, as a multiple of the model's size.
+
+The weights are held twice: as read from the file, and as packed for execution.
+"""
 
 LARGE_MODEL_BYTES = 128 << 20
+"""Model size above which the default memory limit of a shard is raised automatically."""
 
 
 class BuiltJob(NamedTuple):
+    """A job that is ready to submit: its specification and the blobs that it refers to."""
+
     spec: dict[str, Any]
-    """A `JobSpec` of builtin types."""
+    """The `JobSpec` as plain dicts and lists, with node names not yet resolved to ids."""
     blobs: BlobSet
 
 
 def build(parsed: ParsedJob, stages: int = 1) -> BuiltJob:
-    """The job, with its model split into this number of stages.
+    """Build the specification and blobs of a parsed job.
 
-    Raises InputError where a file cannot be cut, or no daemon would accept the job.
+    Args:
+        parsed: The validated job file.
+        stages: Number of pipeline stages to split the job's ONNX model into; 1 leaves it whole.
+
+    Raises:
+        InputError: If an input or the model cannot be split, or "bad-job" if a daemon would reject
+            the specification.
     """
     job = parsed.job
     folder = parsed.folder
@@ -42,7 +54,7 @@ def build(parsed: ParsedJob, stages: int = 1) -> BuiltJob:
         spec["parts"] = blobs.parts
     if (accelerator := job.accelerator.lower().removesuffix("executionprovider")) != CPU:
         spec["accelerator"] = accelerator
-    try:  # without the names of nodes, which the daemon resolves
+    try:  # leave out node names, which only the daemon can resolve
         faults = spec_faults(msgspec.convert(spec | {"sink": None, "placement": {}}, JobSpec))
     except msgspec.ValidationError as error:
         faults = [str(error)]
@@ -78,7 +90,7 @@ def _stages(job: Job, folder: Path, blobs: BlobSet) -> dict[str, Any]:
 def _specification(
     job: Job, works: list[dict[str, Any]], shards: list[dict[str, Any]]
 ) -> dict[str, Any]:
-    """The first stage is the specification itself; it lists the others."""
+    """Assemble the `JobSpec` dict, with the first stage at top level and the rest in "stages"."""
     first, *others = works
     return {
         **first,
@@ -97,11 +109,11 @@ def _specification(
 
 
 def _pipeline(job: Job, folder: Path, blobs: BlobSet, count: int) -> dict[str, Any]:
-    """A job whose model is split: each stage has a shard for each piece of the input."""
-    from meshd.jobfiles.onnx_split import split_model  # with onnx: only for --split
+    """Build a job whose model is split into `count` stages, each with one shard per input piece."""
+    from meshd.jobfiles.onnx_split import split_model  # imports onnx, which only --split needs
 
     if job.stages or job.kind != "onnx":
-        message = "a model is split into stages in a job of kind onnx that has none of its own"
+        message = "a model can be split into stages only in an onnx job that defines no stages"
         raise InputError("usage", message)
     width = job.shards or len(job.inputs) or 1
     pieces = [data for data in split_inputs(job, width, folder) if data is not None]
@@ -127,7 +139,7 @@ def _pipeline(job: Job, folder: Path, blobs: BlobSet, count: int) -> dict[str, A
 
 
 def _shapes(job: Job, folder: Path, shards: int) -> dict[str, tuple[int, ...]]:
-    """The shapes of the first shard's arrays by name; "" is the only array of an .npy file."""
+    """Return the shapes of the first shard's arrays by name. The array of an .npy is named ""."""
     from meshd.workers.child import arrays
 
     first = arrays.read(folder / (job.input or job.inputs[0]), mapped=True)
@@ -148,7 +160,7 @@ def _work(
     files = {path: Content.of(file) for path, file in collect_files(folder, work.files)[0].items()}
     limits = msgspec.to_builtins(work.limits)
     if model is not None and model.weights.size:
-        files = {WEIGHTS_FILE: model.weights}  # a model reads no others
+        files = {WEIGHTS_FILE: model.weights}  # an ONNX model reads no other files
     if (
         model is not None
         and model.size > LARGE_MODEL_BYTES
@@ -167,7 +179,10 @@ def _work(
 
 
 def _takes(work: WorkSpec, shard: int, first: dict[str, int], counts: dict[str, int]) -> list[int]:
-    """The shards whose outputs a shard takes; `first` is the first shard of each stage."""
+    """Return the job-wide indices of the shards whose outputs `shard` of `work` consumes.
+
+    `first` and `counts` give each stage's first shard index and its number of shards.
+    """
     if not isinstance(work, Stage):
         return []
     if work.takes == "each":
@@ -179,7 +194,7 @@ def _placement(job: Job) -> dict[str, Any]:
     placement: dict[str, Any] = msgspec.to_builtins(job.placement)
     region = job.placement.region
     if region is not None and region.place:
-        from meshd.sky.places import point_of  # with numpy: only for a job that names a place
+        from meshd.sky.places import point_of  # imports numpy, so load it only when needed
 
         city = point_of(region.place)
         coordinates = {"latitude_deg": city.latitude_deg, "longitude_deg": city.longitude_deg}

@@ -1,4 +1,4 @@
-"""Content: bytes to be sent, read from their files only while they are hashed or sent."""
+"""Lazy byte sequences for a job's files, which are read only while they are hashed or sent."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ from protocols.manifest import FilePart, encode_manifest
 from protocols.types import Cid
 
 READ_BYTES = 1 << 20
+"""Size of the chunks in which files are read."""
 
 
 class Extent(NamedTuple):
-    """A range of a file, or of bytes in memory."""
+    """A range of `size` bytes at `offset` in a file or in an in-memory byte string."""
 
     source: Path | bytes
     offset: int
@@ -26,13 +27,20 @@ class Extent(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Content:
-    """Extents, one after the other."""
+    """A lazy byte sequence made of ranges of files or byte strings.
+
+    It can be sliced and concatenated without reading any file.
+    """
 
     extents: tuple[Extent, ...] = ()
 
     @classmethod
     def of(cls, source: Path | bytes) -> Content:
-        """Raises InputError "missing-file"."""
+        """Return the whole of a file or byte string as content, without reading the file.
+
+        Raises:
+            InputError: "missing-file" if the file's size cannot be determined.
+        """
         try:
             size = len(source) if isinstance(source, bytes) else source.stat().st_size
         except OSError as error:
@@ -50,6 +58,7 @@ class Content:
         return b"".join(self.chunks())
 
     def between(self, begin: int, end: int) -> Content:
+        """Return the slice from byte `begin` up to but excluding `end`, clamped to the content."""
         extents = []
         for source, offset, size in self.extents:
             low = max(begin, 0)
@@ -61,7 +70,11 @@ class Content:
         return Content(tuple(extents))
 
     def chunks(self) -> Iterator[bytes]:
-        """Raises InputError "unreadable-file"."""
+        """Yield the bytes in order, reading files in chunks of at most `READ_BYTES`.
+
+        Raises:
+            InputError: "unreadable-file" if a file cannot be read or has become shorter.
+        """
         for source, offset, size in self.extents:
             if isinstance(source, bytes):
                 yield source[offset : offset + size]
@@ -87,12 +100,12 @@ def _unreadable(path: object, reason: str | None) -> InputError:
 
 
 class BlobSet:
-    """Names contents, and collects the blobs that a daemon needs for them."""
+    """Collects the blobs that a job must upload to the daemon, and computes their CIDs."""
 
     def __init__(self) -> None:
         self.blobs: dict[Cid, Content] = {}
         self.parts: dict[Cid, list[Cid]] = {}
-        """By manifest."""
+        """The CIDs of the parts of each multi-part file, keyed by the CID of its manifest."""
         self._names: dict[Content, Cid] = {}
 
     @property
@@ -100,7 +113,14 @@ class BlobSet:
         return sum(content.size for content in self.blobs.values())
 
     def add(self, content: Content) -> Cid:
-        """Its CID, or that of its manifest. Raises InputError "file-too-large"."""
+        """Add content as a blob and return its CID.
+
+        Content that is too large for one blob is split into parts, and the CID of their manifest is
+        returned.
+
+        Raises:
+            InputError: "file-too-large" if the content exceeds `FILE_BYTES_MAX`.
+        """
         if content.size > BLOB_BYTES_MAX:
             return self.add_in_parts(content)
         if content not in self._names:
@@ -112,8 +132,13 @@ class BlobSet:
         return self._names[content]
 
     def add_in_parts(self, content: Content) -> Cid:
+        """Add content as several parts and a manifest, and return the manifest's CID.
+
+        Raises:
+            InputError: "file-too-large" if the content exceeds `FILE_BYTES_MAX`.
+        """
         if content.size > FILE_BYTES_MAX:
-            message = f"the file has {content.size:,} bytes; {FILE_BYTES_MAX:,} is the most"
+            message = f"the file has {content.size:,} bytes; the limit is {FILE_BYTES_MAX:,}"
             raise InputError("file-too-large", message)
         offsets = range(0, content.size, FILE_PART_BYTES)
         pieces = [content.between(offset, offset + FILE_PART_BYTES) for offset in offsets]

@@ -1,4 +1,4 @@
-"""The files that `inputs` and `files` of a job stand for: by name, folder or wildcard."""
+"""Expands the file names, folders and wildcards in a job's `inputs` and `files` keys."""
 
 from __future__ import annotations
 
@@ -10,11 +10,17 @@ from pathlib import Path, PurePath, PurePosixPath
 from protocols.bounds import FILE_BYTES_MAX, FILES_MAX, SHARDS_MAX
 
 ENTRIES_MAX = 4_096
-"""Entries read of a folder in `files`: far more than a stage may have."""
+"""Maximum number of directory entries scanned for one folder in a job's `files`.
+
+It is far above the number of files that a stage may have.
+"""
 
 
 def expand_wildcards(folder: Path, names: tuple[str, ...]) -> tuple[str, ...]:
-    """As a shell does: in order of names, without hidden ones; what matches nothing stays."""
+    """Expand the wildcards in `names`, relative to `folder`, as a shell does.
+
+    Matches are sorted and hidden files are skipped. A name that matches nothing is kept as it is.
+    """
     return tuple(
         match
         for name in names
@@ -23,7 +29,7 @@ def expand_wildcards(folder: Path, names: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def expand_inputs(folder: Path, names: tuple[str, ...]) -> tuple[str, ...]:
-    """The same, with each folder replaced by all files below it."""
+    """Expand the wildcards in `names`, and replace each folder with all the files below it."""
     inputs: list[str] = []
     for name in names:
         matches = expand_wildcards(folder, (name,))
@@ -40,7 +46,7 @@ def _input_files(folder: Path, name: str) -> list[str]:
 
 
 def _matches(folder: Path, pattern: str) -> list[str]:
-    """The search ends with the first file beyond what a job may have."""
+    """Return the sorted matches of a glob, stopping once more than `SHARDS_MAX` files match."""
     matches = []
     files = 0
     for match in glob.iglob(pattern, root_dir=folder, recursive=True):  # noqa: PTH207
@@ -52,9 +58,13 @@ def _matches(folder: Path, pattern: str) -> list[str]:
 
 
 def collect_files(folder: Path, names: tuple[str, ...]) -> tuple[dict[str, Path], list[str]]:
-    """The files below `folder` that `files` names, by their relative paths; and every fault.
+    """Collect the files and folders that a job's `files` key lists.
 
-    A name stays below the folder and no link is followed: a job carries what its author sees there.
+    Names must stay inside `folder` and symbolic links are rejected, so a job ships only what its
+    author can see there.
+
+    Returns:
+        The files, keyed by their paths relative to `folder`, and a message for every error.
     """
     files: dict[str, Path] = {}
     faults: list[str] = []
@@ -81,13 +91,13 @@ def collect_files(folder: Path, names: tuple[str, ...]) -> tuple[dict[str, Path]
 def _name_fault(folder: Path, name: str) -> str:
     path = PurePosixPath(name)
     if path.is_absolute():
-        return f"{name!r} is absolute; name it from the job file's folder"
+        return f"{name!r} is absolute; give a path relative to the job file's folder"
     if ".." in path.parts:
         return f'{name!r} leads out of the folder with ".."'
-    if "\\" in name or any(ord(letter) < 32 or ord(letter) == 127 for letter in name):
+    if "\\" in name or any(ord(char) < 32 or ord(char) == 127 for char in name):
         return f"{name!r} has a backslash or a control character"
     if path == PurePosixPath("."):
-        return "name files and folders in the job file's folder, not the folder itself"
+        return "the job file's own folder cannot be sent; list the files and folders inside it"
     return _link_fault(folder, path) or (
         "" if (folder / path).exists() else f"there is no {name!r} in {folder}"
     )
@@ -97,14 +107,14 @@ def _file_fault(folder: Path, path: PurePath) -> str:
     if fault := _link_fault(folder, path):
         return fault
     if not (folder / path).is_file():
-        return f"{str(path)!r} is no plain file"
+        return f"{str(path)!r} is not a regular file"
     if (folder / path).stat().st_size > FILE_BYTES_MAX:
-        return f"{str(path)!r} is larger than a file may be ({FILE_BYTES_MAX})"
+        return f"{str(path)!r} exceeds the file size limit of {FILE_BYTES_MAX} bytes"
     return ""
 
 
 def _link_fault(folder: Path, path: PurePath) -> str:
-    """Names the first part of the path that is a link, from the outside in."""
+    """Return an error naming the outermost symbolic link in `path`, or "" if it has none."""
     for part in (*reversed(path.parents), path):
         if part.parts and (folder / part).is_symlink():
             return f"{str(part)!r} is a symbolic link; put the file itself there"

@@ -1,9 +1,10 @@
-"""Splits one ONNX model into several, each a stage that is fed by those before it.
+"""Splits an ONNX model into stages for pipeline parallelism.
 
-`split_model` cuts between nodes, in the model's own order, where the slowest stage is fastest: a
-stage costs its arithmetic at speed 1, and the transfer of its inputs over a link. A tensor goes
-directly from the stage that makes it to each stage that reads it, so a stage may take from several.
-`read_graph` finds what each node reads, makes and costs, for arrays of given shapes.
+`split_model` cuts the model's topologically ordered list of operators (ONNX nodes) so that the
+slowest stage is as fast as possible. A stage costs its arithmetic at speed 1 plus the transfer of
+its inputs over a link. Each tensor goes directly from the stage that produces it to every stage
+that reads it, so a stage may depend on several earlier ones. `read_graph` determines the inputs,
+outputs and cost of each operator for given input shapes.
 """
 
 from __future__ import annotations
@@ -21,32 +22,44 @@ from meshd.jobfiles.schema import FLOP_PER_S
 from protocols.errors import InputError, MeshError
 
 LINK_BYTES_PER_S = 25e9 / 8
-"""A laser link of 25 Gb/s."""
+"""Link rate assumed for transferring tensors between stages: a 25 Gb/s laser link."""
 
 CUTS_MAX = 400
-"""Places for cuts that are compared; of a longer model the narrowest of each stretch."""
+"""Maximum number of cut points that are compared when a model is split.
+
+A model with more is divided into equal ranges, and only the cut that the fewest bytes cross is kept
+from each.
+"""
 
 ANY_SHAPES: Mapping[str, Sequence[int]] = MappingProxyType({})
-"""Nothing is known of the inputs: each size that the model leaves open is 1."""
+"""The default when input shapes are unknown: every dynamic dimension is taken to be 1."""
 
 
 @dataclass(frozen=True, slots=True)
 class StageModel:
-    """The model of one stage."""
+    """One stage of a split model: its own ONNX model and the sources of its inputs."""
 
     packed: PackedModel
     takes: tuple[int, ...]
-    """The earlier stages whose outputs it reads."""
+    """Indices of the earlier stages whose outputs this stage reads."""
     reads_input: bool
+    """Whether this stage reads the job's input directly."""
     flop: float
+    """Estimated number of arithmetic operations in one run of this stage."""
 
 
 def split_model(
     path: Path, count: int, shapes: Mapping[str, Sequence[int]] = ANY_SHAPES
 ) -> list[StageModel]:
-    """Cut a model into `count` stages that are balanced for arrays of such shapes (`read_graph`).
+    """Split the ONNX model at `path` into `count` stages of balanced run time.
 
-    Raises InputError "bad-model" or "too-many-stages".
+    Args:
+        shapes: The shapes of the input arrays by name, for estimating costs. The name "" stands for
+            the model's first input.
+
+    Raises:
+        InputError: "bad-model" if the model is invalid, or "too-many-stages" if it has too few cut
+            points.
     """
     graph = read_graph(path, shapes)
     edges = _edges(graph, count)
@@ -60,7 +73,10 @@ def split_model(
 
 
 def _edges(graph: ModelGraph, count: int) -> list[int]:
-    """The nodes at which stages begin and end, so that the slowest stage is fastest."""
+    """Return the `count + 1` operator indices that bound the stages.
+
+    Dynamic programming minimizes the time of the slowest stage, then the total transfer time.
+    """
     total = len(graph.reads)
     places = cut_tensors(graph)
     widths = [sum(graph.sizes.get(name, 0.0) for name in names) for names in places]
@@ -74,7 +90,7 @@ def _edges(graph: ModelGraph, count: int) -> list[int]:
         raise InputError("too-many-stages", message)
     work = [0.0, *accumulate(flop / FLOP_PER_S for flop in graph.flop)]
     fetch = [widths[cut] / LINK_BYTES_PER_S for cut in cuts]
-    # best[j]: the cheapest way to end a stage at cut j: slowest stage, sum of fetches, cuts so far.
+    # best[j] is the best split that ends at cut j, as (slowest stage, total transfer time, cuts).
     impossible: tuple[float, float, list[int]] = (float("inf"), 0.0, [])
     best = [(0.0, 0.0, [0]), *[impossible] * (len(cuts) - 1)]
     for _ in range(count):
@@ -91,7 +107,7 @@ def _edges(graph: ModelGraph, count: int) -> list[int]:
 
 
 def cut_tensors(graph: ModelGraph) -> list[set[str]]:
-    """For each place between two nodes, the tensors made before it and read after it."""
+    """Return, for each position between operators, the tensors that cross a cut made there."""
     made = {name: node for node, names in enumerate(graph.makes) for name in names}
     last_read = {name: node for node, names in enumerate(graph.reads) for name in names}
     places: list[set[str]] = [set() for _ in range(len(graph.reads) + 1)]
@@ -102,7 +118,9 @@ def cut_tensors(graph: ModelGraph) -> list[set[str]]:
 
 
 def _narrowest(legal: list[int], widths: list[float], total: int) -> list[int]:
-    """At most CUTS_MAX of these places, over the whole length of the model."""
+    """Thin out cut points to at most `CUTS_MAX`, keeping the cheapest in each range of
+    operators.
+    """
     if len(legal) <= CUTS_MAX:
         return legal
     stretch = -(-total // CUTS_MAX)
@@ -119,7 +137,7 @@ def _stage(graph: ModelGraph, edges: list[int], index: int, makers: dict[str, in
     end = edges[index + 1]
     reads = dict.fromkeys(name for names in graph.reads[begin:end] for name in names)
     taken = [name for name in reads if makers.get(name, index) < index]
-    # The first stage declares every input, used or not: the arrays that it gets must fit exactly.
+    # The first stage declares even unused inputs, because they must match the given arrays exactly.
     inputs = [name for name in graph.inputs if name in reads or index == 0]
     later = {name for names in graph.reads[end:] for name in names} | set(graph.outputs)
     outputs = [name for names in graph.makes[begin:end] for name in names if name in later]
@@ -133,7 +151,7 @@ def _stage(graph: ModelGraph, edges: list[int], index: int, makers: dict[str, in
 
 
 def _model(graph: ModelGraph, part: slice, inputs: Sequence[str], outputs: Sequence[str]) -> Proto:
-    """A model of these nodes alone."""
+    """Return a copy of the model with only the operators in `part` and the weights they read."""
     from onnx import ModelProto, helper
 
     whole = graph.model
@@ -155,23 +173,30 @@ def _model(graph: ModelGraph, part: slice, inputs: Sequence[str], outputs: Seque
 # --- the graph of a model -------------------------------------------------------------------------
 
 _ORIGINAL = "/made"
-"""Ends the name of an output's tensor, whose copy has the output's own name."""
-_GRAPH, _GRAPHS = 5, 10  # AttributeProto.AttributeType
+"""Suffix for the original tensor of a model output, after an Identity copy takes over its name."""
+
+_GRAPH = 5
+"""The value of ONNX's `AttributeProto.AttributeType` for an attribute that holds one subgraph."""
+
+_GRAPHS = 10
+"""The value of ONNX's `AttributeProto.AttributeType` for an attribute with a list of subgraphs."""
 
 
 @dataclass(frozen=True, slots=True)
 class ModelGraph:
-    """The nodes of a model, each after those that feed it, as ONNX requires."""
+    """An ONNX model with the inputs, outputs and cost of each operator, in topological order."""
 
     model: Proto
     reads: tuple[tuple[str, ...], ...]
-    """The tensors that each node reads, also in the bodies of loops and branches."""
+    """The tensors that each operator reads, including those read inside its loops and branches."""
     makes: tuple[tuple[str, ...], ...]
+    """The tensors that each operator produces."""
     flop: tuple[float, ...]
+    """The estimated number of arithmetic operations of each operator."""
     types: dict[str, int]
-    """Element types, of the tensors that are known."""
+    """The ONNX element type of each tensor whose type could be inferred."""
     sizes: dict[str, float]
-    """Their bytes."""
+    """The size in bytes of each tensor whose type could be inferred."""
 
     @property
     def constants(self) -> frozenset[str]:
@@ -185,7 +210,10 @@ class ModelGraph:
 
     @property
     def tail(self) -> int:
-        """The first of the nodes that only copy the outputs: no cut lies after it."""
+        """Index of the first of the final operators that only copy the model's outputs.
+
+        The model is never cut from there on, so that all outputs come from the last stage.
+        """
         return len(self.reads) - len(self.outputs)
 
     @property
@@ -194,9 +222,13 @@ class ModelGraph:
 
 
 def read_graph(path: Path, shapes: Mapping[str, Sequence[int]] = ANY_SHAPES) -> ModelGraph:
-    """The graph of a model that is given arrays of such shapes; "" means its first input.
+    """Load an ONNX model, prepare it for splitting, and estimate the cost of each operator.
 
-    Raises InputError "bad-model".
+    Args:
+        shapes: The shapes of the input arrays by name. The name "" stands for the first input.
+
+    Raises:
+        InputError: "bad-model" if the model is invalid.
     """
     model = read_model(path)
     try:
@@ -219,16 +251,16 @@ def read_graph(path: Path, shapes: Mapping[str, Sequence[int]] = ANY_SHAPES) -> 
 
 
 def _constants(graph: Proto) -> frozenset[str]:
-    """The names of a graph's weights."""
+    """Return the names of a graph's initializers (its weights), both dense and sparse."""
     sparse = (tensor.values.name for tensor in graph.sparse_initializer)
     return frozenset([*(tensor.name for tensor in graph.initializer), *sparse])
 
 
 class _Tensor(NamedTuple):
     kind: int
-    """TensorProto.DataType"""
+    """The element type, as a value of ONNX's `TensorProto.DataType`."""
     shape: tuple[int, ...]
-    """A size is 1 where it depends on the run; () when the shape is unknown."""
+    """The tensor's dimensions, with 1 for any that depends on the data; () if unknown."""
 
     @property
     def size_bytes(self) -> float:
@@ -240,10 +272,11 @@ class _Tensor(NamedTuple):
 
 
 def _tensors(model: Proto, shapes: Mapping[str, Sequence[int]]) -> dict[str, _Tensor]:
-    """Every tensor of a model by name, for inputs of these shapes; nothing is run.
+    """Infer the type and shape of every tensor for the given input shapes, without a run.
 
-    onnxruntime infers them once all sizes of the inputs are numbers and each tensor is an output.
-    onnx's own inference fails where a transformer computes the shapes of its heads.
+    onnxruntime infers them if all input dimensions are fixed and every tensor is declared as an
+    output. The shape inference of the onnx package is not used, because it fails on transformers
+    that compute the shapes of their attention heads.
     """
     from onnx import ModelProto, TensorProto, ValueInfoProto
 
@@ -261,14 +294,14 @@ def _tensors(model: Proto, shapes: Mapping[str, Sequence[int]]) -> dict[str, _Te
     kinds = dict(TensorProto.DataType.items())
     for value in (*session.get_inputs(), *session.get_outputs()):
         kind = kinds.get(value.type.removeprefix("tensor(").removesuffix(")").upper())
-        if kind is not None:  # else it is a sequence
+        if kind is not None:  # skip values that are not tensors, such as sequences
             sizes = (size if isinstance(size, int) else 1 for size in value.shape)
             tensors[value.name] = _Tensor(kind, (*sizes,))
     return tensors
 
 
 def _fix_sizes(graph: Proto, shapes: Mapping[str, Sequence[int]]) -> None:
-    """Give every size of the inputs a number: the model's, else the array's, else 1."""
+    """Set each dynamic dimension of the graph's inputs to its size in `shapes`, or else to 1."""
     constants = _constants(graph)
     inputs = [value for value in graph.input if value.name not in constants]
     for index, value in enumerate(inputs):
@@ -279,10 +312,10 @@ def _fix_sizes(graph: Proto, shapes: Mapping[str, Sequence[int]]) -> None:
 
 
 def _gather_outputs(model: Proto) -> None:
-    """End the graph with a node for each output, so that all of them come from the last stage.
+    """Append an Identity operator for each model output, so that the last stage produces them all.
 
-    An output that is made early then passes through later stages like any other tensor. Maps
-    cannot be copied: their own node moves to the end.
+    An output that is computed early then reaches the last stage like any other tensor. A map cannot
+    be copied, so its ZipMap operator is moved to the end instead.
     """
     from onnx import helper
 
@@ -290,7 +323,7 @@ def _gather_outputs(model: Proto) -> None:
     constants = {value.name for value in (*graph.input, *graph.initializer)}
     for name in [value.name for value in graph.output]:
         if name in constants:
-            raise InputError("bad-model", f"its output {name!r} is an input or a weight unchanged")
+            raise InputError("bad-model", f"output {name!r} is just an input or a weight")
         maps = [node for node in graph.node if node.op_type == "ZipMap" and name in node.output]
         if maps:
             graph.node.append(maps[0])
@@ -303,8 +336,10 @@ def _gather_outputs(model: Proto) -> None:
 
 
 def _delay_weights(graph: Proto) -> None:
-    """Move each DequantizeLinear before its first reader. Quantisers put those of all weights
-    first, and the first stage would send every weight to the others.
+    """Move each DequantizeLinear operator to just before the first operator that reads it.
+
+    Quantization tools put these operators at the start of the graph for all weights, so the first
+    stage would otherwise send every weight to the other stages.
     """
     delayed: dict[str, Proto] = {}
     nodes = []
@@ -319,7 +354,7 @@ def _delay_weights(graph: Proto) -> None:
 
 
 def _fused(graph: ModelGraph) -> set[str]:
-    """Tensors within quantised operators: a cut there would change how results are rounded."""
+    """Return the tensors inside fusable quantized operators, where a cut would change rounding."""
     nodes = graph.model.graph.node
     before = {node.input[0] for node in nodes if node.op_type == "QuantizeLinear"}
     return before | {node.output[0] for node in nodes if node.op_type == "DequantizeLinear"}
@@ -336,7 +371,7 @@ def _rename(nodes: Proto, old: str, new: str) -> None:
 
 
 def _bodies(node: Proto) -> list[Proto]:
-    """The graphs inside a loop or a branch."""
+    """Return the subgraphs of a control flow operator, such as a loop or a branch."""
     graphs = []
     for attribute in node.attribute:
         graphs += [attribute.g] if attribute.type == _GRAPH else []
@@ -345,7 +380,7 @@ def _bodies(node: Proto) -> list[Proto]:
 
 
 def _prune(graph: Proto) -> None:
-    """Remove nodes that no output of the model depends on."""
+    """Remove the operators on which no output of the model depends."""
     needed = {value.name for value in graph.output}
     kept = []
     for node in reversed(graph.node):
@@ -368,13 +403,20 @@ def _reads(node: Proto) -> list[str]:
 
 
 _PRODUCTS = frozenset({"MatMul", "Gemm", "MatMulInteger", "QLinearMatMul", "MatMulNBits", "QGemm"})
+"""The ONNX operators whose cost is estimated as a matrix multiplication."""
+
 _CONVOLUTIONS = {"Conv": 1, "ConvTranspose": 1, "ConvInteger": 1, "QLinearConv": 3}
-"""The index of the input that has the weights."""
+"""The ONNX convolution operators, each with the index of the input that holds its weights."""
 _RECURRENT = frozenset({"LSTM", "GRU", "RNN"})
+"""The ONNX operators whose cost is estimated as a recurrent layer."""
 
 
 def _flop(node: Proto, tensors: Mapping[str, _Tensor], constants: Set[str]) -> float:
-    """Multiplications and additions of a node with weights; else one operation an element."""
+    """Estimate the number of arithmetic operations of an ONNX operator.
+
+    Multiplications and additions are counted for matrix products, convolutions and recurrent
+    layers. Any other operator counts one operation per element.
+    """
 
     def shape(name: str) -> tuple[int, ...]:
         return (tensors[name].shape if name in tensors else ()) or (1,)
@@ -389,10 +431,10 @@ def _flop(node: Proto, tensors: Mapping[str, _Tensor], constants: Set[str]) -> f
     if kind in _CONVOLUTIONS:
         kernel = shape(node.input[_CONVOLUTIONS[kind]])
         moved = float(prod(shape(node.input[0]))) if kind == "ConvTranspose" else made
-        return 2 * max(moved * prod(kernel[1:]), weights)  # each weight is used once at least
+        return 2 * max(moved * prod(kernel[1:]), weights)  # every weight is used at least once
     if kind in _RECURRENT:
-        steps = prod(shape(node.input[0])[:2])  # of each sequence of a batch
+        steps = prod(shape(node.input[0])[:2])  # sequence length times batch size
         return 2.0 * steps * sum(prod(shape(name)) for name in node.input[1:3])
-    # Of a table of weights only the elements looked up are read, which are those made.
+    # Weights are left out: an embedding lookup reads only as many elements as it produces.
     read = (prod(shape(name)) for name in node.input if name and name not in constants)
     return max(made, float(max(read, default=0)))

@@ -1,7 +1,7 @@
-"""Models whose weights are in other files (ONNX "external data"), as PyTorch writes them.
+"""Support for ONNX models whose weights are in separate files ("external data").
 
-Weights stay on disk. However many files they are in, they travel as one, and a stage of a split
-model gets its own alone.
+PyTorch exports models in this form. The weights are not loaded into memory. However many files hold
+them, they are sent as one file, and each stage of a split model gets only its own weights.
 """
 
 from __future__ import annotations
@@ -16,23 +16,27 @@ from meshd.jobfiles.content import Content, Extent
 from protocols.errors import InputError
 
 WEIGHTS_FILE = "model.onnx.data"
+"""Name of the single file in which a model's external weights are sent."""
 
 ALIGNMENT = 4_096
-"""Of each tensor in that file, so that it can be mapped. Smaller ones go into the model."""
+"""Byte alignment of each tensor in the weights file, so that it can be memory-mapped.
+
+Tensors smaller than this are embedded in the model instead.
+"""
 
 _LOCATION = b"\x0a\x08location\x12"
-"""The key of an external tensor, as protobuf writes it."""
+"""The protobuf encoding of an external tensor's "location" key, used to detect external data."""
 
 Proto = Any
-"""onnx has no types for its messages."""
+"""The type of an ONNX protobuf message, for which the onnx package has no type annotations."""
 
 
 class PackedModel(NamedTuple):
-    """A graph and its files of weights, as they are sent."""
+    """An ONNX model in the form in which it is sent: the graph and one file of external weights."""
 
     model: Content
     weights: Content = Content()
-    """The content of WEIGHTS_FILE; empty for a model in one file."""
+    """The content of `WEIGHTS_FILE`, which is empty if the model has no external weights."""
 
     @property
     def size(self) -> int:
@@ -40,7 +44,11 @@ class PackedModel(NamedTuple):
 
 
 def pack_model_file(path: Path) -> PackedModel:
-    """Raises InputError "bad-model"."""
+    """Prepare the ONNX model at `path` for sending, with any external weights merged into one file.
+
+    Raises:
+        InputError: "bad-model" if a model with external weights cannot be parsed or lacks them.
+    """
     return pack(read_model(path)) if _may_be_external(path) else PackedModel(Content.of(path))
 
 
@@ -52,8 +60,13 @@ def _may_be_external(path: Path) -> bool:
 
 
 def read_model(path: Path) -> Proto:
-    """A model whose external tensors have absolute paths. Raises InputError "bad-model"."""
-    import onnx  # 0.2 s
+    """Parse an ONNX model, and make the paths of its external weights absolute.
+
+    Raises:
+        InputError: "bad-model" if the model cannot be parsed, or a weights file is missing, too
+            short or outside the model's folder.
+    """
+    import onnx  # imported late because it takes 0.2 s
     from google.protobuf.message import DecodeError
 
     try:
@@ -61,16 +74,20 @@ def read_model(path: Path) -> Proto:
         for tensor in _external_tensors(model):
             extent = _checked_extent(tensor, path.parent)
             _set_extent(tensor, extent)
-            if extent.size < ALIGNMENT:  # shapes and axes, which inference of shapes must read
+            if extent.size < ALIGNMENT:  # embed it: shape inference must read shapes and axes
                 del tensor.external_data[:]
-                tensor.raw_data, tensor.data_location = bytes(Content((extent,))), tensor.DEFAULT
+                tensor.raw_data = bytes(Content((extent,)))
+                tensor.data_location = tensor.DEFAULT
     except (DecodeError, ValueError) as error:
         raise InputError("bad-model", f"the model cannot be read: {error}") from None
     return model
 
 
 def pack(model: Proto) -> PackedModel:
-    """Changes a model from `read_model`, so that all its external weights are in WEIGHTS_FILE."""
+    """Pack a model from `read_model`, so that all its external weights are in `WEIGHTS_FILE`.
+
+    The model is modified in place.
+    """
     extents = []
     size = 0
     for tensor in _external_tensors(model):
@@ -84,8 +101,12 @@ def pack(model: Proto) -> PackedModel:
 
 
 def inspect_model_file(path: Path) -> Any:
-    """A session for a look at its inputs and outputs. Raises MeshError "bad-model"."""
-    from meshd.workers.child.onnx import load_session  # with onnxruntime: 0.2 s
+    """Return an onnxruntime session for inspecting the inputs and outputs of a model file.
+
+    Raises:
+        MeshError: "bad-model" if the model cannot be loaded.
+    """
+    from meshd.workers.child.onnx import load_session  # importing onnxruntime takes 0.2 s
 
     if _may_be_external(path):
         return inspect_model(read_model(path))
@@ -93,7 +114,10 @@ def inspect_model_file(path: Path) -> Any:
 
 
 def inspect_model(model: Proto) -> Any:
-    """The same of a model from `read_model`, which is changed."""
+    """Return an onnxruntime session for inspecting a model from `read_model`.
+
+    The paths of the model's external weights are modified in place.
+    """
     from meshd.workers.child.onnx import load_session
 
     tensors = list(_external_tensors(model))
@@ -105,7 +129,7 @@ def inspect_model(model: Proto) -> Any:
 
 
 def _external_tensors(message: Proto) -> Iterator[Proto]:
-    """Also those in attributes, subgraphs and functions."""
+    """Yield every external tensor, including those in attributes, subgraphs and functions."""
     if message.DESCRIPTOR.name == "TensorProto":
         if message.data_location == message.EXTERNAL:
             yield message
@@ -129,7 +153,10 @@ def _set_extent(tensor: Proto, extent: Extent) -> None:
 
 
 def _checked_extent(tensor: Proto, folder: Path) -> Extent:
-    """Links are followed, since the caches of model hubs consist of them."""
+    """Return the file range that holds an external tensor, after checking its path and bounds.
+
+    Symbolic links are followed, because the caches of model hubs consist of them.
+    """
     source, offset, size = _extent(tensor)
     name = str(source)
     path = folder / str(source)

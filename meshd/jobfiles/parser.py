@@ -1,6 +1,7 @@
-"""Reads the text of a job file, TOML or JSON, and finds the line of each of its keys.
+"""Parses a job file in TOML or JSON, and records the line number of each key.
 
-Errors name these lines. `toml_key_lines` also serves the scenarios of the simulator.
+Error messages use these line numbers. The simulator also uses `toml_key_lines` for its scenario
+files.
 """
 
 from __future__ import annotations
@@ -15,26 +16,39 @@ from typing import Any, TypeAlias
 from protocols.errors import InputError
 
 Place: TypeAlias = tuple[str | int, ...]
-"""Keys from the outside in, and indices of lists: `("stages", "map", "inputs", 2)`."""
+"""The path to a value in a document, as keys and list indices: `("stages", "map", "inputs", 2)`."""
 
 DOCUMENT_BYTES_MAX = 8 << 20
+"""Maximum length of a job file, counted in characters."""
 
 _KEY = r"""(?:[A-Za-z0-9_-]+|"[^"\n]*"|'[^'\n]*')"""
+"""Regular expression for a single TOML key, either bare or quoted."""
+
 _DOTTED = rf"{_KEY}(?:[ \t]*\.[ \t]*{_KEY})*"
+"""Regular expression for a TOML key that may have several parts joined by dots."""
+
 _HEADER = re.compile(rf"[ \t]*(\[\[?)[ \t]*({_DOTTED})[ \t]*\]\]?[ \t]*(?:#.*)?$")
+"""Pattern for a TOML table header. It captures the opening brackets and the table's name."""
+
 _PAIR = re.compile(rf"[ \t]*({_DOTTED})[ \t]*=[ \t]*(\"\"\"|''')?")
+"""Pattern for the start of a TOML assignment. It captures the key and any opening triple quote."""
+
 _TOKEN = re.compile(r'"(?:[^"\\]|\\.)*"|[{}\[\],:]|\n|[^\s{}\[\],:"]+')
+"""Pattern for one JSON token: a string, a punctuation mark, a newline or a bare value."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobDocument:
-    """The content of a job file; `lines` is empty for a job that a program wrote."""
+    """The parsed data of a job file, with the line number of each key.
+
+    `lines` is empty for a job that a program constructed.
+    """
 
     data: dict[str, Any]
     lines: dict[Place, int]
 
     def line(self, place: Place) -> int | None:
-        """The line of this key, or of the nearest one around it."""
+        """Return the line of the key at `place` or of its nearest enclosing key, or None."""
         for end in range(len(place), 0, -1):
             if place[:end] in self.lines:
                 return self.lines[place[:end]]
@@ -42,7 +56,11 @@ class JobDocument:
 
 
 def parse_job_document(text: str, name: str) -> JobDocument:
-    """Read a job file, JSON or TOML. Raises "bad-job-file"."""
+    """Parse the text of a job file as JSON or TOML. `name` is the file's name.
+
+    Raises:
+        InputError: "bad-job-file" if the text is too long or has a syntax error.
+    """
     if len(text) > DOCUMENT_BYTES_MAX:
         raise InputError("bad-job-file", f"{name} is longer than {DOCUMENT_BYTES_MAX} characters")
     if _is_json(text, name):
@@ -58,7 +76,10 @@ def parse_job_document(text: str, name: str) -> JobDocument:
 
 
 def _is_json(text: str, name: str) -> bool:
-    """By its name or first character; a bracket may begin a list of JSON or a table of TOML."""
+    """Return whether a job file is JSON, judging by its extension or its first character.
+
+    A leading bracket could start a JSON list or a TOML table, so such a text is test-parsed.
+    """
     begin = text.lstrip()[:1]
     if begin != "[" or name.endswith(".json"):
         return begin == "{" or name.endswith(".json")
@@ -70,16 +91,16 @@ def _is_json(text: str, name: str) -> bool:
 
 
 def toml_key_lines(text: str) -> dict[Place, int]:
-    """The line, from 1, of each header and of each key that begins a line.
+    """Return the 1-based line number of each TOML table header and each key that starts a line.
 
-    A list of tables also has the line of its first item.
+    An array of tables is given the line of its first item.
     """
     lines: dict[Place, int] = {}
     table: Place = ()
     lengths: Counter[Place] = Counter()
     closing = ""
     for number, line in enumerate(text.splitlines(), 1):
-        if closing:  # inside a string of several lines
+        if closing:  # inside a multi-line string
             closing = "" if closing in line else closing
         elif header := _HEADER.match(line):
             table = _names(header[2])
@@ -102,7 +123,7 @@ def _names(dotted: str) -> Place:
 
 
 def _json_key_lines(text: str) -> dict[Place, int]:
-    """The line of each key and list item, in one walk over the tokens of valid JSON."""
+    """Return the line number of each key and list item in a text that is valid JSON."""
     lines: dict[Place, int] = {}
     stack: list[str | int] = []
     line = 1

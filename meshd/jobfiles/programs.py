@@ -1,4 +1,4 @@
-"""What can be known of the program of a job before it is sent."""
+"""Checks on a job's command or WebAssembly program that are made before the job is submitted."""
 
 from __future__ import annotations
 
@@ -15,11 +15,14 @@ from meshd.names import did_you_mean
 
 
 def program_faults(work: WorkSpec, files: Mapping[str, Path]) -> Iterator[tuple[str, str]]:
-    """Keys by which it would fail on every node, each with a message."""
+    """Yield (key, message) for each error that would make the program fail on every node.
+
+    `files` holds the files that are sent with the job, keyed by relative path.
+    """
     if work.kind == "onnx":
         return
     if any("\0" in str(text) for text in (*work.command, *work.env.values())):
-        yield "command", "arguments and variables cannot hold a NUL character"
+        yield "command", "arguments and environment variables cannot contain a NUL character"
     if not files:
         return
     from meshd.workers.child.run_folder import RESERVED_NAMES
@@ -31,11 +34,11 @@ def program_faults(work: WorkSpec, files: Mapping[str, Path]) -> Iterator[tuple[
     if work.kind == "command" and program is not None:
         line = bytes(Content.of(program).between(0, 256)).partition(b"\n")[0]
         if line.startswith(b"#!") and line.endswith(b"\r"):
-            yield "files", f"{program} has line ends of Windows, and cannot start: save it with LF"
+            yield "files", f"{program} has Windows line endings and cannot start: save it with LF"
 
 
 def program_warnings(work: WorkSpec, folder: Path) -> Iterator[str]:
-    """What is not sent along, and so must be on the nodes."""
+    """Yield a warning for each program or file that a command names but a node may not have."""
     if work.kind != "command":
         return
     from meshd.workers.child.limits import environment
@@ -51,7 +54,7 @@ def program_warnings(work: WorkSpec, folder: Path) -> Iterator[str]:
     if is_sent or name in unsent or shutil.which(name, path=search_path):
         return
     if found := shutil.which(name):
-        yield f"{name!r} is {found} here, but nodes look in {search_path}: name its whole path"
+        yield f"{name!r} is {found} here, but nodes look in {search_path}: give its full path"
     else:
         hint = did_you_mean(_sent_name(name), [*files, *_programs_in(folders)])
         yield f"{name!r} is neither sent along nor on this machine, so the nodes must have it{hint}"
@@ -63,7 +66,7 @@ def _sent_name(argument: str) -> str:
 
 def _is_unsent(word: str, folder: Path, files: Mapping[str, Path]) -> bool:
     name = _sent_name(word)
-    with suppress(OSError):  # too long for a path
+    with suppress(OSError):  # the argument may be too long to be a path
         return not word.startswith("/") and name not in files and (folder / name).is_file()
     return False
 

@@ -1,8 +1,8 @@
-"""Reads a job file and reports every fault in it at once, each with its line.
+"""Reads and validates a job file, reporting all errors at once, each with its line number.
 
-`read_job` parses the text, then `check_job` looks at the keys and their types, at the order of the
-stages, at what does not fit together, and at the files that are named. What is faulty is left out
-before the next look, so that a fault is reported once.
+`read_job` parses the text. `check_job` then checks the keys and their types, the dependencies
+between stages, conflicts between settings, and the files that the job names. Keys with a wrong name
+or type are removed before the later checks, so that each error is reported only once.
 """
 
 from __future__ import annotations
@@ -27,34 +27,40 @@ from protocols.bounds import FILE_BYTES_MAX, INPUTS_MAX, SHARDS_MAX, STAGES_MAX
 from protocols.errors import InputError, MeshError
 
 FAULTS_MAX = 50
-"""Faults that one error lists."""
+"""Maximum number of errors listed for one job file."""
 
 
 @dataclass(frozen=True, slots=True)
 class ParsedJob:
-    """A job without faults, and the folder that its paths are relative to."""
+    """A validated job and the folder against which its relative paths are resolved."""
 
     job: Job
     folder: Path
 
     @property
     def warnings(self) -> list[str]:
-        """What may fail on the nodes."""
+        """Warnings about programs and files that the job's commands need and a node may lack."""
         works = self.job.works.values()
         return [line for work in works for line in program_warnings(work, self.folder)]
 
 
 @dataclass(frozen=True, slots=True)
 class DocumentFault:
+    """One error in a job file: the path of the offending key, a message and an error code."""
+
     place: Place
     message: str
     code: str = "bad-job-file"
 
 
 def read_job(path: Path, shards: int | None = None) -> ParsedJob:
-    """Read and check a job file and the files it names; `shards` replaces the number in the file.
+    """Read and validate a job file and the files that it names.
 
-    Raises InputError "unreadable-file", or "bad-job-file" with every fault, its line and key.
+    Args:
+        shards: If given, overrides the number of shards in the file.
+
+    Raises:
+        InputError: "unreadable-file" if the job file cannot be read, or as in `check_job`.
     """
     text = read_user_settings(path, 4 * DOCUMENT_BYTES_MAX)  # a character has up to four bytes
     name = re.sub(r"(\.job)?(\.toml|\.json)?(\.gz|\.zip)?$", "", path.name)
@@ -69,9 +75,17 @@ def read_job(path: Path, shards: int | None = None) -> ParsedJob:
 
 
 def check_job(document: JobDocument, folder: Path, source: str, name: str) -> ParsedJob:
-    """A document as a job; `source` begins each fault, `name` is for a job without one.
+    """Validate a parsed job document and return the job.
 
-    Raises InputError "bad-job-file" with every fault.
+    Args:
+        document: The job's data and line numbers.
+        folder: The folder against which relative paths are resolved.
+        source: The prefix of each error message, normally the file's path.
+        name: The default name of the job.
+
+    Raises:
+        InputError: "bad-job-file", or "missing-file" if missing files are the only errors. The
+            message lists every error with its line.
     """
     data = document.data
     faults = shape_faults(data, Job)
@@ -96,7 +110,9 @@ _Work = TypeVar("_Work", bound=WorkSpec)
 
 
 def _completed(work: _Work, keys: Container[str], folder: Path) -> _Work:
-    """With its kind, and with the files of its wildcards."""
+    """Return `work` with its wildcards expanded and, unless `keys` has "kind", its kind
+    inferred.
+    """
     kind = work.kind
     if "kind" not in keys and (work.wasm or work.model.lower().endswith(".wasm")):
         kind = "wasm"
@@ -108,7 +124,7 @@ def _completed(work: _Work, keys: Container[str], folder: Path) -> _Work:
 
 
 def _report(faults: list[DocumentFault], document: JobDocument, source: str) -> str:
-    """A line for each fault, in the order of the file."""
+    """Format the errors one per line, in the order in which they occur in the file."""
     placed = [(document.line(fault.place) or 0, fault.message) for fault in faults]
     placed.sort(key=lambda row: row[0])  # those without a line come first
     lines = [
@@ -123,9 +139,9 @@ def _report(faults: list[DocumentFault], document: JobDocument, source: str) -> 
 
 
 def shape_faults(data: Any, kind: type[msgspec.Struct], place: Place = ()) -> list[DocumentFault]:
-    """Every reason why `data` cannot be converted to `kind`."""
+    """Return every unknown key and invalid value that prevents converting `data` to `kind`."""
     if not isinstance(data, dict):
-        return [DocumentFault(place, f"it is {_type_name(data)}, where keys and values belong")]
+        return [DocumentFault(place, f"expected keys and values, got {_type_name(data)}")]
     fields = {field.name: field for field in msgspec.structs.fields(kind)}
     faults = []
     for key in data:
@@ -152,7 +168,7 @@ def _value_faults(value: Any, kind: Any, place: Place) -> Iterator[DocumentFault
     choices = get_args(kind) if get_origin(kind) is Literal else ()
     if choices and value not in choices:
         known = ", ".join(repr(choice) for choice in choices if choice != "")
-        yield DocumentFault(place, f"{_dotted(place)}: {value!r} is none of {known}")
+        yield DocumentFault(place, f"{_dotted(place)}: {value!r} is not one of {known}")
         return
     try:
         msgspec.convert(value, kind)
@@ -166,7 +182,7 @@ def _value_faults(value: Any, kind: Any, place: Place) -> Iterator[DocumentFault
 
 
 def _record_in(kind: Any) -> type[msgspec.Struct] | None:
-    """The record that a field holds: alone, by name in a dict, or None."""
+    """Return the struct type in a field's annotation (bare, optional or in a dict), or None."""
     for part in (kind, *get_args(kind)):
         if isinstance(part, type) and issubclass(part, msgspec.Struct):
             return part
@@ -174,7 +190,7 @@ def _record_in(kind: Any) -> type[msgspec.Struct] | None:
 
 
 def _description(kind: Any) -> str:
-    """The description of a text, where the error would show its pattern."""
+    """Return the description of a string type, which errors show in place of its regex, or ""."""
     metas = (part for part in getattr(kind, "__metadata__", ()) if isinstance(part, msgspec.Meta))
     return next((meta.description for meta in metas if meta.description), "")
 
@@ -190,7 +206,7 @@ def _dotted(place: Place) -> str:
 
 
 def _without(data: dict[str, Any], places: Container[Place], place: Place = ()) -> dict[str, Any]:
-    """A copy without the keys at these places."""
+    """Return a copy of the nested dict `data` without the keys whose paths are in `places`."""
     return {
         key: _without(value, places, (*place, key)) if isinstance(value, dict) else value
         for key, value in data.items()
@@ -198,17 +214,20 @@ def _without(data: dict[str, Any], places: Container[Place], place: Place = ()) 
     }
 
 
-# --- what does not fit together -------------------------------------------------------------------
+# --- conflicting settings -------------------------------------------------------------------------
 
 
 def _job_faults(
     job: Job, data: dict[str, Any], folder: Path, known: Container[Place]
 ) -> Iterator[DocumentFault]:
-    """What is wrong besides the faults at `known` places, which the job is without."""
+    """Yield the errors in a job's stages, settings, files and region.
+
+    `known` holds the paths of keys that were already reported and have been removed from `job`.
+    """
     if job.stages or "stages" in data:
         for key in data:
             if key in WorkSpec.__struct_fields__:
-                message = f"{key!r} belongs to a stage: only the stages of this job run"
+                message = f"{key!r} belongs to a stage: this job has stages, so move it into one"
                 yield DocumentFault((key,), message)
         if not job.stages:
             yield DocumentFault(("stages",), "there is no stage to run")
@@ -223,65 +242,67 @@ def _job_faults(
                 yield DocumentFault((*place, key), message, "missing-file")
         faults = [*_file_faults(work, folder)]
         if work.limits.checkpoint_s and job.verify != "none":
-            message = f"limits.checkpoint_s: verify = {job.verify!r} runs all from their start"
+            message = f"limits.checkpoint_s: cannot be combined with verify = {job.verify!r}"
             faults.append(("limits", message))
-        if (*place, "kind") not in known:  # else its needs are unknown
+        if (*place, "kind") not in known:  # with an invalid kind, the required keys are unknown
             faults += _work_faults(
                 work, f"stage {name!r}" if name else f"a job of kind {work.kind}"
             )
-            faults += content_faults(work, folder, counts.get(name, 1))  # none in a cycle of stages
+            # A stage in a dependency cycle has no shard count.
+            faults += content_faults(work, folder, counts.get(name, 1))
         yield from (DocumentFault((*place, key), message) for key, message in faults)
     yield from _region_faults(job)
 
 
 def _work_faults(work: WorkSpec, label: str) -> Iterator[tuple[str, str]]:
-    """Keys of one job or stage that do not fit together, each with a message."""
+    """Yield (key, message) for each missing or conflicting setting of one job or stage."""
     sources = [key for key in ("input", "inputs", "range") if getattr(work, key)]
     if len(sources) > 1:
         names = " and ".join(map(repr, sources))
-        yield sources[1], f"{names}: shards are made from one of them"
+        yield sources[1], f"{names} cannot be combined: give only one of them"
     if work.kind in ("onnx", "wasm"):
         if not work.model:
             yield "model", f"{label} needs 'model'"
     elif work.model:
-        yield "model", "'model' is for kinds onnx and wasm; a command has its arguments"
+        yield "model", "'model' applies only to kinds onnx and wasm, not to a command"
     if work.kind == "command" and not work.command:
         yield "command", f"{label} needs 'command', a list of arguments"
     if work.kind == "onnx":
         waits = isinstance(work, Stage) and work.after
         if work.command:
-            yield "command", 'a model has no \'command\'; write kind = "command" or "wasm"'
+            yield "command", 'kind onnx takes no \'command\'; write kind = "command" or "wasm"'
         if not work.input and not work.inputs and not waits:
             yield "input", f"{label} needs 'input'"
     splits = ("rows", "whole") if work.kind == "onnx" else ("lines", "bytes", "whole")
     if work.split and work.split not in splits:
-        yield "split", f"split = {work.split!r} is not for kind {work.kind}: {' or '.join(splits)}"
+        allowed = " or ".join(splits)
+        yield "split", f"split = {work.split!r} is not for kind {work.kind}: use {allowed}"
     if work.estimate_s is not None and work.work_flop is not None:
-        yield "work_flop", "'estimate_s' and 'work_flop' estimate the same twice: give one"
+        yield "work_flop", "'estimate_s' and 'work_flop' give the run time twice: keep only one"
     yield from _kind_faults(work)
     yield from _count_faults(work)
 
 
 def _kind_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
     if work.wasm and (work.kind, work.model) != ("wasm", work.wasm):
-        yield "wasm", "'wasm' names the program and its kind: leave 'model' and 'kind' out"
+        yield "wasm", "'wasm' already sets the program and its kind: remove 'model' and 'kind'"
     if work.env and work.kind == "onnx":
-        yield "env", "'env' is for programs: wasm, command"
+        yield "env", "'env' applies only to kinds wasm and command"
     if work.limits.fuel and work.kind != "wasm":
-        yield "limits", "limits.fuel is for kind wasm alone"
+        yield "limits", "limits.fuel applies only to kind wasm"
     if work.limits.checkpoint_s and work.kind == "onnx":
-        yield "limits", "limits.checkpoint_s is for programs, which can save a state: wasm, command"
+        yield "limits", "limits.checkpoint_s needs kind wasm or command: models cannot save a state"
 
 
 def _count_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
     if work.range is not None:
         begin, end = work.range
         if end <= begin:
-            yield "range", f"range ends at {end}, not after its begin {begin}"
+            yield "range", f"range ends at {end}, which is not after its start {begin}"
         elif (work.shards or 1) > end - begin:
             yield "shards", f"{work.shards} shards for a range of {end - begin} numbers"
         if abs(begin) > 1 << 62 or abs(end) > 1 << 62:
-            yield "range", "numbers of a range are within 2^62"
+            yield "range", "the bounds of a range must be between -2^62 and 2^62"
     if len(work.inputs) > SHARDS_MAX:
         yield "inputs", f"there are more than {SHARDS_MAX} inputs, and each is one shard"
     if work.inputs and work.shards not in (None, len(work.inputs)):
@@ -303,16 +324,16 @@ def _region_faults(job: Job) -> Iterator[DocumentFault]:
     place = ("placement", "region")
     coordinates = (region.latitude_deg, region.longitude_deg)
     if coordinates.count(None) != (2 if region.place else 0):
-        message = "a region is around a place, or around latitude_deg and longitude_deg"
+        message = "a region is centred around either 'place' or both latitude_deg and longitude_deg"
         yield DocumentFault(place, message)
     if region.place and region.sky:
-        message = "a place is on the ground; a region of the sky has coordinates"
+        message = "'place' is on the ground; with sky = true, give latitude_deg and longitude_deg"
         yield DocumentFault((*place, "sky"), message)
     if region.speed_km_h and region.sky:
-        message = "a point of the sky does not move: leave the speed out"
+        message = "a region with sky = true does not move: remove speed_km_h"
         yield DocumentFault((*place, "speed_km_h"), message)
     if region.place:
-        from meshd.sky.places import point_of  # with numpy: only for a job that names a place
+        from meshd.sky.places import point_of  # imports numpy, so load it only when needed
 
         try:
             point_of(region.place)
@@ -324,7 +345,12 @@ def _region_faults(job: Job) -> Iterator[DocumentFault]:
 
 
 def topological_order(stages: Mapping[str, Stage]) -> tuple[list[str], list[str]]:
-    """The stages as written, but each behind those it waits for; and a cycle, if there is one."""
+    """Sort stages so that each comes after its dependencies, otherwise keeping their order.
+
+    Returns:
+        The sorted stage names and a dependency cycle, which is empty if there is none. If there is
+            a cycle, the order is incomplete.
+    """
     order: list[str] = []
     path: list[str] = []
 
@@ -348,14 +374,21 @@ def topological_order(stages: Mapping[str, Stage]) -> tuple[list[str], list[str]
 
 
 def shard_counts(job: Job) -> dict[str, int]:
-    """The number of shards of each stage, in their order; of a job without stages, under ""."""
+    """Return the number of shards of each stage, in topological order.
+
+    A job without stages has a single entry, whose key is the empty string.
+    """
     if not job.stages:
         return {"": job.shards or len(job.inputs) or 1}
     return _stage_shard_counts(job.stages, topological_order(job.stages)[0])
 
 
 def _stage_shard_counts(stages: Mapping[str, Stage], order: list[str]) -> dict[str, int]:
-    """A stage that gives no number has as many shards as those it follows."""
+    """Return the number of shards of each stage in `order`.
+
+    Without `shards` or `inputs`, a stage with `takes = "each"` inherits the count of its first
+    dependency, and any other stage has one shard.
+    """
     counts: dict[str, int] = {}
     for name in order:
         stage = stages[name]
@@ -366,7 +399,7 @@ def _stage_shard_counts(stages: Mapping[str, Stage], order: list[str]) -> dict[s
 
 
 def stage_faults(stages: Mapping[str, Stage]) -> Iterator[DocumentFault]:
-    """What is wrong between the stages."""
+    """Yield the errors between stages: bad dependencies, cycles and mismatched shard counts."""
     for name, stage in stages.items():
         place = ("stages", name, "after")
         for before in stage.after:
@@ -375,7 +408,7 @@ def stage_faults(stages: Mapping[str, Stage]) -> Iterator[DocumentFault]:
                 message = f"stage {name!r} waits for {before!r}, which does not exist{hint}"
                 yield DocumentFault(place, message)
         if len(set(stage.after)) < len(stage.after):
-            yield DocumentFault(place, f"stage {name!r} waits for one stage twice")
+            yield DocumentFault(place, f"stage {name!r} lists the same stage twice in 'after'")
     if len(stages) > STAGES_MAX:
         yield DocumentFault(("stages",), f"there are {len(stages)} stages; at most {STAGES_MAX}")
         return
@@ -400,7 +433,7 @@ def _takes_faults(name: str, stage: Stage, counts: dict[str, int]) -> Iterator[s
             if count != counts[name]:
                 yield (
                     f"stage {name!r} has {counts[name]} shards and {other!r} {count}: "
-                    f'they cannot be taken one by one; write takes = "all", or shards = {count}'
+                    f'they cannot be paired one by one; write takes = "all", or shards = {count}'
                 )
     elif sum(before.values()) > INPUTS_MAX:
         yield f"a shard of {name!r} would take {sum(before.values())} outputs; at most {INPUTS_MAX}"
@@ -418,13 +451,13 @@ def _absence(path: Path, key: str) -> str:
 
 
 def _named_files(work: WorkSpec) -> Iterator[tuple[str, str]]:
-    """The key and name of each model and input."""
+    """Yield (key, file name) for the model and for each input file of a job or stage."""
     for key, names in (("model", (work.model,)), ("input", (work.input,)), ("inputs", work.inputs)):
         yield from ((key, name) for name in names if name)
 
 
 def _file_faults(work: WorkSpec, folder: Path) -> Iterator[tuple[str, str]]:
-    """Keys whose files are too large, or not as declared, each with a message."""
+    """Yield (key, message) for each file that is too large, not as declared, or cannot be sent."""
     input_bytes = 0
     for key, name in _named_files(work):
         path = folder / name
@@ -443,7 +476,7 @@ def _file_faults(work: WorkSpec, folder: Path) -> Iterator[tuple[str, str]]:
             f"the input has {input_bytes} bytes, not {work.input_bytes} as declared",
         )
     if work.output_bytes > work.limits.output_mb << 20:
-        message = f"{work.output_bytes} bytes are beyond limits.output_mb = {work.limits.output_mb}"
+        message = f"{work.output_bytes} bytes exceed limits.output_mb = {work.limits.output_mb}"
         yield "output_bytes", message
     files, faults = collect_files(folder, work.files)
     yield from (("files", message) for message in faults)

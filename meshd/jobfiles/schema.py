@@ -2,16 +2,17 @@
 
     name = "count"
     wasm = "count.wasm"            # or a `model`, or a `command`
-    input = "text.txt"             # cut between lines into
-    shards = 8                     # pieces
+    input = "text.txt"             # split at line boundaries
+    shards = 8                     # into this many pieces
 
-Paths are relative to the file. A program that runs for long may save its state, so that another
-node can resume the shard: it writes a file, renames it to out/state, and looks for in/state first.
+Paths are relative to the job file. A long-running program can save checkpoints, so that another
+node can resume its shard. To save one, it writes a file and renames it to out/state. At startup it
+resumes from in/state if that exists.
 
     [limits]
-    checkpoint_s = 30              # the least time between copies of the state
+    checkpoint_s = 30              # minimum interval between checkpoints
 
-A job of several stages has a table for each, with the stages it waits for:
+A job with several stages has one table per stage, which lists the stages that it depends on:
 
     [stages.map]
     kind = "wasm"
@@ -44,53 +45,71 @@ Path_ = Annotated[str, Meta(min_length=1, max_length=4_096)]
 Argument = Annotated[str, Meta(max_length=1_024)]
 
 FLOP_PER_S = 10e9
-"""The assumed speed of a slot, which turns `work_flop` into seconds."""
+"""Assumed operations per second of a slot at speed 1, used to convert `work_flop` to seconds."""
 
 LIGHTEST = 0.1
+"""Minimum weight of a shard whose run time is estimated from its input size, relative to
+the mean.
+"""
+
 HEAVIEST = 1_000.0
-"""Estimated run time of a shard with an empty file, and of any at most, in times the mean."""
+"""Maximum weight of any shard: its estimated run time as a multiple of the mean."""
 
 VERIFY_DESCRIPTION = "'none', 'dup', 'vote:3' (or 5, 7, 9) or 'spot:0.1' (a share of the shards)"
+"""The valid values of a job's `verify` key, as error messages list them."""
 
 
 class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """What shards run and on which input: those of a whole job, or of one stage."""
+    """The settings shared by a job and a stage: the program to run, its input and its limits."""
 
     kind: Kind = "onnx"
-    """Left out, it follows from `wasm`, `model` or `command`."""
+    """The type of program. If omitted, it is inferred from `wasm`, `model` or `command`."""
     wasm: str = ""
-    """A WebAssembly module or component."""
+    """Path of the WebAssembly module or component to run."""
     model: str = ""
-    """The ONNX file, or the WebAssembly module."""
+    """Path of the ONNX model to run or, for kind "wasm", of the WebAssembly module."""
     input: str = ""
-    """One file, cut into `shards` pieces as `split` says."""
+    """Path of a single input file, which is divided into `shards` pieces as set by `split`."""
     inputs: tuple[Path_, ...] = ()
-    """Or a file for each shard; wildcards and folders stand for their files."""
+    """One input file per shard, instead of `input`. Wildcards and folders are expanded."""
     range: tuple[int, int] | None = None
-    """Or numbers, from the first to before the second: {begin} and {end} of the command."""
+    """A half-open range of integers to divide among the shards, instead of an input file.
+
+    The bounds of each shard's part replace {begin} and {end} in `command`.
+    """
     split: Literal["", "rows", "lines", "bytes", "whole"] = ""
-    """rows: along the first axis of each array; lines: of a text; whole: each shard gets it all."""
+    """The way in which `input` is divided among the shards.
+
+    "rows" splits arrays along their first axis, "lines" splits at line boundaries, "bytes" splits
+    anywhere, and "whole" gives every shard the entire file. The default is "rows" for ONNX models
+    and "lines" for other programs.
+    """
     shards: Shards | None = None
+    """The number of shards. By default there is one per file in `inputs`, or else one.
+
+    A stage with `takes = "each"` and no `inputs` defaults to the count of its first dependency.
+    """
     command: Annotated[tuple[Argument, ...], Meta(max_length=256)] = ()
-    """Arguments; {shard}, {shards}, {begin} and {end} stand for numbers."""
+    """The program's arguments. {shard}, {shards}, {begin} and {end} are replaced for each shard."""
     files: tuple[Path_, ...] = ()
-    """Files, folders and wildcards below the job file's folder, which each shard gets."""
+    """Files, folders and wildcards inside the job file's folder that are sent to every shard."""
     env: Annotated[dict[VariableName, Argument | int | float], Meta(max_length=64)] = field(
         default_factory=dict
     )
-    """Environment variables of a program."""
+    """Environment variables to set for a command or a WebAssembly program."""
     estimate_s: Seconds | tuple[Seconds, ...] | None = None
-    """Run time of a shard at speed 1; or that of each."""
+    """Estimated run time of a shard at speed 1, in seconds: one value for all, or one per shard."""
     work_flop: Annotated[float, Meta(gt=0, le=1e18)] | None = None
-    """Or the operations of a shard."""
+    """Estimated number of floating-point operations per shard, instead of `estimate_s`."""
     input_bytes: Bytes | None = None
-    """The size that all input together must have."""
+    """Required total size of the input files. If they differ from it, the job is rejected."""
     output_bytes: Bytes = 0
-    """The expected output of a shard."""
+    """Expected size of one shard's output, which placement uses to estimate transfer times."""
     limits: Limits = Limits()
 
     @property
     def seconds(self) -> float:
+        """The mean estimated run time of a shard at speed 1, or 1 second if none is given."""
         if self.work_flop is not None:
             return max(1e-3, self.work_flop / FLOP_PER_S)
         if isinstance(self.estimate_s, tuple):
@@ -98,7 +117,11 @@ class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
         return 1.0 if self.estimate_s is None else self.estimate_s
 
     def weights(self, sizes: Sequence[int]) -> list[float]:
-        """The run time of each shard, in times the mean: by its estimate, or its file's size."""
+        """Return each shard's estimated run time as a multiple of the mean.
+
+        Per-shard values of `estimate_s` are used if given. Otherwise the run times of `inputs` are
+        taken to be proportional to their file `sizes`.
+        """
         weights = [1.0] * len(sizes)
         if isinstance(self.estimate_s, tuple):
             weights = [estimate / self.seconds for estimate in self.estimate_s]
@@ -109,17 +132,24 @@ class WorkSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=
 
 
 class Stage(WorkSpec, frozen=True, kw_only=True):
-    """Shards that start when those of other stages have finished."""
+    """One stage of a job: a set of shards that may consume the outputs of earlier stages."""
 
     after: tuple[str, ...] = ()
+    """Names of the stages whose outputs this stage waits for and consumes."""
     takes: Literal["each", "all"] = "each"
-    """each: a shard takes the output of the shard with its number, of every stage it waits for."""
+    """Selects the outputs that a shard receives from each stage in `after`.
+
+    With "each" it gets the output of the shard with the same number. With "all" it gets all
+    outputs.
+    """
 
 
 class Region(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Around a place on the ground by name or coordinates, or around a point of the sky.
+    """A circular area that a node must be over while it runs a shard.
 
-    With a speed the centre moves on from where it is when the job is submitted.
+    The centre is a named `place`, a latitude and longitude on the ground or, with `sky`, a fixed
+    point on the celestial sphere. If `speed_km_h` is set, the centre moves along `heading_deg`,
+    starting when the job is submitted.
     """
 
     place: str = ""
@@ -132,47 +162,48 @@ class Region(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=Tr
 
 
 class Placement(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """Conditions on the nodes that run a job."""
+    """Constraints on which nodes may run a job's shards."""
 
     labels: Annotated[tuple[Annotated[str, Meta(max_length=128)], ...], Meta(max_length=32)] = ()
     operator: Annotated[str, Meta(max_length=128)] = ""
     nodes: Annotated[tuple[Annotated[str, Meta(max_length=128)], ...], Meta(max_length=256)] = ()
-    """Only these nodes, by name or id."""
+    """Names or ids of the only nodes that may run the job. If empty, any node may."""
     region: Region | None = None
     spread: Literal["", "planes", "operators"] = ""
     sunlit: bool = False
 
 
 class Job(WorkSpec, frozen=True, kw_only=True):
-    """A whole job."""
+    """A complete job: the work to run, or its stages, plus the settings that apply to all of it."""
 
     name: Annotated[str, Meta(max_length=128)] = ""
     sink: str | None = None
-    """The node that keeps the results; None: the one that the job is submitted to."""
+    """The node that collects the results. None means the node to which the job is submitted."""
     deadline_s: Annotated[float, Meta(gt=0, le=604_800)] = 600.0
+    """Seconds after submission at which the job fails if it has not finished."""
     priority: JobPriority = 5
     placement: Placement = Placement()
     verify: Annotated[str, Meta(max_length=16, pattern=VERIFY, description=VERIFY_DESCRIPTION)] = (
         "none"
     )
     tolerance: Annotated[float, Meta(ge=0, le=TOLERANCE_MAX)] = 0.0
-    """The difference up to which numbers in the outputs of models count as equal."""
+    """Largest difference at which `verify` treats two numbers in a model's outputs as equal."""
     accelerator: Annotated[
-        str, Meta(pattern=r"\A[A-Za-z0-9]{1,32}\Z", description="'any' or a name, as 'cuda'")
+        str, Meta(pattern=r"\A[A-Za-z0-9]{1,32}\Z", description="'any' or a name like 'cuda'")
     ] = CPU
     guardians: Literal[0, 1, 3, 5, 7] = 0
-    """Nodes that replicate the job's state; 0: three, if there are."""
+    """Number of nodes that replicate the job's state. 0 means three, if that many are available."""
     stages: dict[Annotated[str, Meta(min_length=1, max_length=128)], Stage] = field(
         default_factory=dict
     )
 
     @property
     def works(self) -> dict[str, WorkSpec]:
-        """The stages by name; a job without stages is the only one, named ""."""
+        """The job's stages by name. A job without stages is its own single stage, named ""."""
         return dict(self.stages) if self.stages else {"": self}
 
     def to_document(self) -> dict[str, Any]:
-        """The job as a job file has it, without the keys that have their default."""
+        """Return the job as the dict that a job file would hold, omitting default values."""
         document = _without_defaults(self)
         if self.stages:
             document["stages"] = {
@@ -181,7 +212,7 @@ class Job(WorkSpec, frozen=True, kw_only=True):
         return document
 
     said = to_document
-    """The name of `to_document` in release 0.1.0."""
+    """An alias of `to_document`, kept for compatibility with release 0.1.0."""
 
 
 def _without_defaults(work: WorkSpec) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Cuts the input of a job into pieces, one for each shard, and fills in the shard's command."""
+"""Splits a job's input into one piece per shard, and fills in each shard's command line."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from protocols.errors import InputError, MeshError
 
 
 def split_inputs(work: WorkSpec, count: int, folder: Path) -> list[Content | None]:
-    """The input of each of `count` shards; None for a job without input."""
+    """Return the input of each of `count` shards. Each entry is None if the work has no input."""
     if work.inputs:
         return [Content.of(folder / name) for name in work.inputs]
     if not work.input:
@@ -32,8 +32,12 @@ def split_inputs(work: WorkSpec, count: int, folder: Path) -> list[Content | Non
 
 
 def split_rows(path: Path, shards: int) -> list[Content]:
-    """An .npy or .npz cut along the first axis of its arrays. Raises InputError "bad-input"."""
-    from meshd.workers.child import arrays  # with numpy: 100 ms
+    """Split the arrays of an .npy or .npz file along their first axis, into one file per shard.
+
+    Raises:
+        InputError: "bad-input" if the file is invalid or its arrays differ in length.
+    """
+    from meshd.workers.child import arrays  # importing numpy takes 100 ms
 
     try:
         whole = arrays.read(path, mapped=True)
@@ -46,7 +50,10 @@ def split_rows(path: Path, shards: int) -> list[Content]:
 
 
 def split_arrays(whole: dict[str, Any], shards: int) -> list[dict[str, Any]]:
-    """The arrays of each shard: its rows, which differ by one at most, and every scalar."""
+    """Split named arrays along their first axis, and return the arrays of each shard.
+
+    The shards' row counts differ by at most one. Scalars are given to every shard.
+    """
     import numpy as np
 
     rows = rows_of(whole)
@@ -58,11 +65,15 @@ def split_arrays(whole: dict[str, Any], shards: int) -> list[dict[str, Any]]:
 
 
 def rows_of(whole: dict[str, Any]) -> int:
-    """The number of rows that all arrays but scalars have. Raises MeshError "bad-input"."""
+    """Return the length of the first axis, which all arrays except scalars must share.
+
+    Raises:
+        MeshError: "bad-input" if the lengths differ or no array has an axis.
+    """
     rows = {name: len(array) for name, array in whole.items() if array.size != 1}
     if len(set(rows.values())) > 1 or not any(array.ndim for array in whole.values()):
         lengths = (
-            ", ".join(f"{name!r} has {count}" for name, count in rows.items()) or "none has one"
+            ", ".join(f"{name!r} has {count}" for name, count in rows.items()) or "all are scalars"
         )
         message = f"it cannot be split: its arrays need a first axis of the same length; {lengths}"
         raise MeshError("bad-input", message)
@@ -70,7 +81,7 @@ def rows_of(whole: dict[str, Any]) -> int:
 
 
 def count_lines(content: Content, enough: float = math.inf) -> int:
-    """It reads no further once it has seen `enough`."""
+    """Count the lines in `content`, stopping early once at least `enough` have been seen."""
     count = int(bytes(content.between(content.size - 1, content.size)) not in b"\r\n")
     for block in _blocks(content):
         count += _line_ends(block)
@@ -80,7 +91,7 @@ def count_lines(content: Content, enough: float = math.inf) -> int:
 
 
 def split_lines(content: Content, shards: int) -> list[Content]:
-    """A text cut between lines; sizes differ by at most one line."""
+    """Split a text at line boundaries into pieces whose line counts differ by at most one."""
     if shards == 1:
         return [content]
     total = count_lines(content)
@@ -100,7 +111,7 @@ def split_lines(content: Content, shards: int) -> list[Content]:
 
 
 def _blocks(content: Content) -> Iterator[bytes]:
-    """Its chunks, none of which ends between CR and LF."""
+    """Yield the content in chunks, never splitting a CRLF pair between two chunks."""
     rest = b""
     for chunk in content.chunks():
         yield rest + chunk.removesuffix(b"\r")
@@ -114,15 +125,15 @@ def _line_ends(block: bytes) -> int:
 
 
 def split_bytes(content: Content, shards: int) -> list[Content]:
-    """Bytes cut anywhere; sizes differ by at most one."""
+    """Split content at arbitrary offsets into pieces whose sizes differ by at most one byte."""
     edges = [content.size * i // shards for i in range(shards + 1)]
     return [content.between(a, b) for a, b in pairwise(edges)]
 
 
 def shard_command(work: WorkSpec, shard: int, shards: int) -> tuple[str, ...]:
-    """The arguments of one shard, with {shard}, {shards}, {begin} and {end} filled in.
+    """Return one shard's arguments, with {shard}, {shards}, {begin} and {end} substituted.
 
-    Other braces stay, so this is no `str.format`.
+    Unlike `str.format`, this leaves all other braces unchanged.
     """
     numbers = {"shard": shard, "shards": shards}
     if work.range is not None:
@@ -137,7 +148,10 @@ def shard_command(work: WorkSpec, shard: int, shards: int) -> tuple[str, ...]:
 
 
 def _npy_files(path: Path, whole: Any, parts: list[Any]) -> list[Content]:
-    """A header for each part, and its range of the file, unless the values had to be reordered."""
+    """Return an .npy file for each part of an array: a new header followed by the part's data.
+
+    The data refers to a range of the original file, unless the values had to be reordered on load.
+    """
     import numpy as np
 
     is_mapped = isinstance(whole.base, np.memmap)

@@ -1,7 +1,7 @@
-"""Checks whether a job can run: `spec_faults` a specification that a daemon was given, and
-`content_faults` the models and inputs that a job file names.
+"""Checks whether a job can run, and reports all errors at once.
 
-Models are loaded, and nothing is run. Both report every fault at once.
+`spec_faults` checks a specification that is submitted to a daemon. `content_faults` checks the
+models and inputs that a job file names; it loads models but does not run them.
 """
 
 from __future__ import annotations
@@ -24,11 +24,11 @@ from protocols.jobspec import JobSpec, ShardSpec, StageSpec
 # --- a specification ------------------------------------------------------------------------------
 
 FAULTS_MAX = 20
-"""Faults listed of one specification: 10,000 shards may all have the same."""
+"""Maximum number of errors listed for one specification, since 10,000 shards may all have one."""
 
 
 def spec_faults(spec: JobSpec) -> list[str]:
-    """Every reason why the job cannot run."""
+    """Return a message for each reason why the job cannot run, or an empty list if it is valid."""
     faults = [*_stage_faults(spec), *_verify_faults(spec)]
     for index, shard in enumerate(spec.shards):
         if len(faults) > FAULTS_MAX:
@@ -45,12 +45,12 @@ def _stage_faults(spec: JobSpec) -> Iterator[str]:
             what = "model" if work.kind == "onnx" else "module"
             yield f"{name} is of kind {work.kind} and needs a model: the blob of its {what}"
         if work.limits.fuel and work.kind != "wasm":
-            yield f"{name} has a limit of fuel, which is for kind wasm alone"
+            yield f"{name} sets limits.fuel, which applies only to kind wasm"
         if work.limits.checkpoint_s and work.kind == "onnx":
-            yield f"{name} is of kind onnx, and a model saves no state: leave checkpoint_s out"
+            yield f"{name} is of kind onnx, which cannot save a state: remove checkpoint_s"
         if work.limits.checkpoint_s and spec.verify != "none":
-            # A node that resumed from a wrong state would be outvoted for the fault of another.
-            yield f"{name} has checkpoint_s, and verify = {spec.verify!r} runs all from the start"
+            # A node that resumed from a corrupt checkpoint would be blamed for another's error.
+            yield f"{name} cannot combine checkpoint_s with verify = {spec.verify!r}"
         paths = Counter(file.path for file in work.files)
         yield from (f"{name} has two files {path!r}" for path, n in paths.items() if n > 1)
         folders = [path for path in paths if any(other.startswith(path + "/") for other in paths)]
@@ -60,23 +60,23 @@ def _stage_faults(spec: JobSpec) -> Iterator[str]:
 def _verify_faults(spec: JobSpec) -> Iterator[str]:
     runs = len(spec.shards) * rule_of(spec.verify).copies
     if runs > SHARDS_MAX:
-        yield f"verify = {spec.verify!r} makes {runs} runs of its shards; {SHARDS_MAX} is the most"
+        yield f"verify = {spec.verify!r} needs {runs} shard runs; the limit is {SHARDS_MAX}"
     if spec.tolerance and spec.verify == "none":
-        yield f"tolerance = {spec.tolerance:g} is for results that are compared, and verify is none"
+        yield f"tolerance = {spec.tolerance:g} has no effect because verify is none"
     works: list[JobSpec | StageSpec] = [spec, *spec.stages]
     if spec.tolerance and all(work.kind != "onnx" for work in works):
-        yield "tolerance is for the outputs of models: other programs must give the same bytes"
+        yield "tolerance applies only to ONNX models: other programs must give the same bytes"
 
 
 def _shard_faults(spec: JobSpec, index: int, shard: ShardSpec) -> Iterator[str]:
     if shard.stage > len(spec.stages):
-        yield f"is of stage {shard.stage}; the job has {len(spec.stages)} beside its first"
+        yield f"belongs to stage {shard.stage}, but the job's last stage is {len(spec.stages)}"
         return
     work = spec.work(shard)
     if any(taken >= index for taken in shard.takes):
         yield "takes the output of itself or of a later shard: order the shards by stage"
     if len(set(shard.takes)) < len(shard.takes):
-        yield "takes one output twice"
+        yield "takes the same output twice"
     if work.kind == "onnx" and shard.input is None and not shard.takes:
         yield "is of kind onnx and needs an input"
     if work.kind == "command" and not shard.command:
@@ -86,26 +86,27 @@ def _shard_faults(spec: JobSpec, index: int, shard: ShardSpec) -> Iterator[str]:
 # --- models and inputs ----------------------------------------------------------------------------
 
 _DTYPES = {"float": "float32", "double": "float64", "string": "text"}
-"""ONNX types that NumPy calls otherwise."""
+"""Maps ONNX element type names to the names used for NumPy arrays, where they differ."""
 
 
 def content_faults(work: WorkSpec, folder: Path, shards: int) -> Iterator[tuple[str, str]]:
-    """Keys whose files cannot be used, or not be cut into this number of shards, with a message.
+    """Yield (key, message) for each model or input file whose contents are unusable.
 
-    Files that are missing or too large are passed over.
+    An input is also unusable if it is too short to split into `shards` pieces. Missing and
+    oversized files are skipped, because other checks report them.
     """
     path = folder / work.model
     session = None
     try:
         if work.kind == "wasm" and _is_readable(path):
-            from meshd.workers.child import wasm  # with wasmtime
+            from meshd.workers.child import wasm  # imports wasmtime, so load it only when needed
 
             wasm.check_module(path.read_bytes())
         elif work.kind == "onnx" and _is_readable(path):
             session = inspect_model_file(path)
             for output in session.get_outputs():
                 if not output.type.startswith(("tensor", "optional(tensor", "seq(map")):
-                    yield "model", f"{path}: its output {output.name!r} is {output.type}, no array"
+                    yield "model", f"{path}: output {output.name!r} is {output.type}, not an array"
     except MeshError as error:
         yield "model", f"{path}: {error.message}"
     if work.kind == "onnx":
@@ -133,7 +134,10 @@ def _count_faults(path: Path, count: int, unit: str, shards: int) -> Iterator[tu
 def _array_faults(
     work: WorkSpec, folder: Path, shards: int, session: Any
 ) -> Iterator[tuple[str, str]]:
-    """Why inputs cannot be cut, or the model, if it could be loaded, does not take them."""
+    """Yield (key, message) for each input file that cannot be split or does not fit the model.
+
+    `session` is the loaded model, or None if it could not be loaded.
+    """
     from meshd.workers.child import arrays
 
     named = [("input", work.input)] if work.input else [("inputs", name) for name in work.inputs]
@@ -159,7 +163,7 @@ def _array_faults(
 
 
 def _model_faults(work: WorkSpec, given: dict[str, Any], session: Any) -> Iterator[str]:
-    """Why a model does not take the arrays of one file."""
+    """Yield a message for each model input that the `given` arrays lack or do not match."""
     from meshd.workers.child import onnx
 
     feed = onnx.select_inputs(session, given)
@@ -173,7 +177,10 @@ def _model_faults(work: WorkSpec, given: dict[str, Any], session: Any) -> Iterat
 
 
 def _batch_faults(parts: list[dict[str, Any]], session: Any) -> Iterator[str]:
-    """Exporters fix the size of a batch unless they are asked not to."""
+    """Yield a message if the model has a fixed batch size that a shard's row count does not match.
+
+    ONNX exporters fix the batch size unless they are told to make it dynamic.
+    """
     from meshd.workers.child import onnx
 
     for feed in (onnx.select_inputs(session, part) for part in (parts[0], parts[-1])):
@@ -190,7 +197,10 @@ def _batch_faults(parts: list[dict[str, Any]], session: Any) -> Iterator[str]:
 
 
 def _array_fault(array: Any, parameter: Any) -> str:
-    """Why an array does not fit a parameter. Its rows may have any number: they are split."""
+    """Return why an array's type or shape does not match a model input, or "" if it does.
+
+    The first axis is ignored, because it is split among the shards.
+    """
     dtype = "text" if array.dtype.kind in "SU" else array.dtype.name
     if dtype != _dtype(parameter):
         return f"is {_dtype(parameter)}, not {dtype}"
@@ -198,13 +208,13 @@ def _array_fault(array: Any, parameter: Any) -> str:
         size == wanted or not isinstance(wanted, int)
         for size, wanted in zip(array.shape[1:], parameter.shape[1:], strict=True)
     )
-    if not parameter.shape or fits:  # a model may leave its shapes out
+    if not parameter.shape or fits:  # a model need not declare its input shapes
         return ""
     return f"has the shape {_shape(parameter.shape)}, not {_shape(array.shape)}"
 
 
 def _dtype(parameter: Any) -> str:
-    """From a type such as `tensor(float)`."""
+    """Return the NumPy name of a model input's element type: "float32" for `tensor(float)`."""
     name: str = parameter.type.removeprefix("tensor(").removesuffix(")")
     return _DTYPES.get(name, name)
 

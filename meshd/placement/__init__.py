@@ -1,12 +1,16 @@
-"""Which node runs a shard. Placement knows no jobs: it is asked for nodes, and names them.
+"""Placement: the choice of the node that runs each shard.
 
-Read `request` first, then `broker`, which answers a request in four steps:
+This package holds no job state. A job's coordinator sends it a request and gets back a node for
+each shard. Read `request` first, then `broker`, which answers a request in four steps:
 
-1. `node_loads` lists the nearest candidates, by what they publish; `constraints` drops those where
-   the job may not run.
-2. `candidates` turns them into columns, with the cost of energy; `transfer_cost` adds the links.
-3. `auction` asks some of the best when they could start. On each node `slots` answers.
-4. `earliest_finish` gives each shard to the node where its result arrives first (HEFT).
+1. `node_loads` lists the nearest candidate nodes from their load beacons, and `constraints` removes
+   those on which the job may not run.
+2. `candidates` turns the list into a table of arrays and adds the energy cost. `transfer_cost` adds
+   the time needed to send the inputs.
+3. `auction` probes a sample of the best candidates for their start times. On each probed node,
+   `slots` computes the answer.
+4. `earliest_finish` assigns each shard to the node whose result would arrive first (HEFT).
 
-`explain` says why a node was chosen, and `replicas` picks the nodes that keep a job's record.
+`explain` reports why a node was chosen, and `replicas` picks the nodes that replicate a job's
+state.
 """

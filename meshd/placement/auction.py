@@ -1,11 +1,13 @@
-"""Asks nodes when they could start, and gives each lot to the best bid.
+"""Auctions that probe nodes for their start times and assign each shard to the best bidder.
 
-Beacons are seconds old: a slot that was free may be taken when an offer arrives. So an auction
-probes some of the best candidates, drawn by chance, that schedulers with the same knowledge do not
-all turn to the same node. Each probed node holds a slot for a moment, and the exact times of the
-bids decide. Where to ask would cost more than it gains, beacons decide alone.
+Load beacons are seconds old, so a slot that was reported free may be taken by the time an offer
+arrives. An auction therefore probes some of the best candidates, much like Sparrow's batch
+sampling. The sample is random so that coordinators with the same information do not all pick the
+same node. Each probed node reserves a slot briefly and bids the exact times at which its slots are
+free. If probing would cost more time than it saves, shards are placed from beacons alone.
 
-`Auctioneer` runs all auctions of a scheduler; `Auction` is one of them.
+`Auctioneer` runs all auctions of one coordinator, and `Auction` holds the state of one. A lot is
+the work of one shard, and a row is a node's index in the `CandidateTable`.
 """
 
 from __future__ import annotations
@@ -32,91 +34,123 @@ from protocols.job import Bid, Probe
 from protocols.jobspec import Kind
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
-PROBES_A_SHARD = 4
-PROBES_A_SHORT = 2
+PROBES_PER_SHARD = 4
+"""Number of nodes that an auction probes for each shard that it places."""
+
+PROBES_PER_SHORT_SHARD = 2
+"""Number of nodes probed for each shard if all shards are shorter than `SHORT_NS`."""
+
 SHORT_NS = SECOND
-"""Work below this has fewer probes: each holds a slot for as long as the work lasts."""
+"""Run time below which a shard counts as short and gets fewer probes.
 
-PROBES_MAX = 62
-"""Of one auction."""
-
-SPREAD = 0.4
-"""A candidate worse by this part of the work is drawn 1/e times as often."""
-
-SPREAD_WORK_NS = (50 * MILLISECOND, 4 * SECOND)
-"""Work below and beyond these counts as this much in that."""
-
-AUCTIONS_MAX = 1_024
-"""Open at once; beyond it work is placed by beacons."""
-
-PATIENCE_NS = 40 * MILLISECOND
-"""Beyond the slowest round trip: a node that has not answered by then is passed over."""
-
-REACH = 0.125
-"""Nodes are probed as far away as this part of the work, or as it takes to have enough of them."""
-
-RISK = 1.0
-"""Of the work, times the root of the share of busy slots: what a slot taken in the meantime may
-cost. The root, since beacons are older than short work lasts: a node that looks idle may be busy.
+Each probe reserves a slot, and for a short shard that reservation lasts as long as the work itself.
 """
 
-_LUCK = np.array(
+PROBES_MAX = 62
+"""Maximum number of nodes that one auction probes."""
+
+SPREAD = 0.4
+"""Softmax temperature for sampling the nodes to probe, as a fraction of the shard's run time.
+
+A candidate whose result would arrive later by this fraction is sampled 1/e times as often.
+"""
+
+SPREAD_WORK_NS = (50 * MILLISECOND, 4 * SECOND)
+"""Range to which a shard's run time is clamped before it is multiplied by `SPREAD`."""
+
+AUCTIONS_MAX = 1_024
+"""Maximum number of open auctions. Further shards are placed from beacons, without probing."""
+
+PATIENCE_NS = 40 * MILLISECOND
+"""Time that an auction waits for bids beyond the round trip to its farthest probed node."""
+
+REACH = 0.125
+"""Maximum one-way delay to a probed node, as a fraction of the longest shard's run time.
+
+The radius is widened if it contains fewer nodes than the auction needs to probe.
+"""
+
+RISK = 1.0
+"""Weight of the expected delay from placing a shard on a slot that has been taken meanwhile.
+
+That delay is estimated as `RISK * sqrt(utilization) * run time`. The square root raises the
+estimate at low utilization: beacons are older than a short shard lasts, so a node that looks idle
+may be busy.
+"""
+
+_GUMBEL = np.array(
     [round(-1024 * math.log(-math.log((i + 0.5) / 4096))) for i in range(4096)], np.int64
 )
-"""Gumbel's distribution in 1/1024: the least of score - spread x luck is drawn with the weight
-exp(-score / spread), and the k least are k draws without replacement. Rounded, so that it is the
-same on every processor.
+"""Quantiles of the Gumbel distribution in units of 1/1024, for Gumbel-top-k sampling.
+
+Taking the minimum of `score - spread * noise` samples a candidate with weight `exp(-score /
+spread)`, and taking the k smallest gives k samples without replacement. The values are rounded to
+integers so that they are identical on every CPU.
 """
 
 
 @dataclass(slots=True)
 class Auction:
-    """One set of lots, the nodes probed for them, and their bids."""
+    """The state of one auction: the shards (lots) to place, the nodes probed, and their bids."""
 
     subject: Any
-    """Whatever the caller needs to know the lots by."""
+    """An opaque value by which the caller recognizes the auction when it is decided."""
     lots: Sequence[Lot]
     candidates: CandidateTable
     asked: dict[NodeId, int] = field(default_factory=dict)
-    """Probed nodes, with their rows of `candidates`."""
+    """The nodes that were probed, each with its row in `candidates`."""
     asked_at: Instant = 0
+    """Time at which the auction was opened and its probes were sent."""
     until: Instant = 0
-    """When nodes that have not answered are passed over."""
+    """Deadline for bids. After it, the auction stops waiting for nodes that have not answered."""
     bids: dict[int, Bid] = field(default_factory=dict)
-    """By row."""
+    """The bids received so far, keyed by the bidder's row in `candidates`."""
     silent: set[int] = field(default_factory=set)
-    """Rows of the probed nodes that have not answered."""
+    """The rows in `candidates` of the probed nodes that have not answered yet."""
     best_expected: tuple[int, Instant] | None = None
-    """The silent node that lots wait for: its row, and when it would have the next result at the
-    sink."""
+    """The node whose outstanding bid the next lot is waiting for, or None.
+
+    The pair is the node's row and the time at which that lot's result would reach the sink.
+    """
     decided_at: Instant = 0
-    """When lots were assigned last."""
+    """Time of the latest round of assignments."""
     left: Sequence[int] = ()
-    """Lots that had no node before then, the largest first; where links are crowded, the
-    smallest."""
+    """Indices of the lots that were unassigned before the latest round, in assignment order.
+
+    The longest lot comes first, or the shortest if this node's links are congested.
+    """
     assigned: dict[int, int | None] = field(default_factory=dict)
-    """The rows of those that were assigned then, by lot; None where no node takes it."""
+    """The row chosen for each lot in the latest round, or None if no node can take the lot."""
     ends_at: dict[int, Instant] = field(default_factory=dict)
-    """When these end there."""
+    """The expected end of the run of each lot that was assigned in the latest round."""
     earlier: list[tuple[int, Instant]] = field(default_factory=list)
-    """The rows of lots assigned before, and when they end there."""
+    """The row and expected end time of each lot that was assigned in an earlier round."""
     last_at: Instant = 0
-    """When the last result of all assigned lots is at the sink."""
+    """Time at which the last result of the lots assigned so far is expected at the sink."""
     links_ns: Duration = 0
-    """How long the fullest link of this node was busy. Lots that have time end so much sooner:
-    later ones need that link."""
+    """Backlog of this node's busiest link when the auction opened.
+
+    It is subtracted from the slack of lots off the critical path, because later lots need that link
+    too.
+    """
 
     @property
     def nodes(self) -> dict[int, NodeId | None]:
-        """The node of each lot that was assigned; None where no node takes it now."""
+        """The node chosen for each lot in the latest round, or None if no node can take it now."""
         return {
             lot: None if row is None else self.candidates.nodes[row]
             for lot, row in self.assigned.items()
         }
 
     def rounds(self) -> Iterator[PlacementRound]:
-        """Each lot that was left, in that order, and the row that is to have it: where its result
-        is at the sink first, unless another result will be later anyway.
+        """Choose a node for each unassigned lot in turn, without changing the auction.
+
+        A lot goes to the node from which its result reaches the sink first. If the job has to wait
+        for a later result anyway, the lot may go to a slower node instead.
+
+        Yields:
+            The lot's index, the time until its result would reach the sink from each candidate, and
+                the chosen row (None if no candidate can take the lot).
         """
         table = self.candidates
         lots = self.lots
@@ -139,15 +173,16 @@ class Auction:
             yield index, ends, row
 
     def _places(self) -> EarliestFinish:
-        """Slots as the bids have them.
+        """Build the schedule of free slots from the bids received so far.
 
-        A node that was not probed is taken to be worse than published by the largest lot. One that
-        is still to answer may turn out to be as published; once it is too late it gets nothing.
+        The published wait of a node that was not probed is increased by the run time of the longest
+        lot, because its beacon may be stale. A probed node that has not answered is assumed to
+        match its beacon until the deadline, and gets no work after it.
         """
         table = self.candidates
         since_ns = self.decided_at - self.asked_at
-        doubt_ns = max(lot.work_ns for lot in self.lots)
-        wait = table.wait_ns + doubt_ns
+        penalty_ns = max(lot.work_ns for lot in self.lots)
+        wait = table.wait_ns + penalty_ns
         free = np.minimum(table.free, len(self.lots))
         speed = table.speed.copy()
         begin = np.zeros(len(wait), np.int64)
@@ -168,11 +203,14 @@ class Auction:
         return EarliestFinish(table, wait, free, speed, begin, since_ns, known)
 
     def awaits(self, row: int | None) -> bool:
-        """Whether a node was probed and may still answer."""
+        """Return whether the node in `row` was probed and still has time to answer."""
         return self.decided_at < self.until and row in self.silent
 
     def can_decide(self, row: int) -> bool:
-        """Whether the bid that has just come can be better than the one that lots wait for."""
+        """Return whether the new bid from `row` may let the auction assign more lots.
+
+        It cannot if the next lot is waiting for another node that still promises an earlier result.
+        """
         if self.best_expected is None or self.best_expected[0] == row or not self.silent:
             return True
         table = self.candidates
@@ -187,7 +225,11 @@ class Auction:
 
 
 class Auctioneer:
-    """Probes, waits no longer than the slowest answer takes, and gives each lot to the best bid."""
+    """Runs a coordinator's auctions: probes nodes, collects bids and assigns shards.
+
+    An auction waits at most for the round trip to its farthest probed node plus `PATIENCE_NS`.
+    `pace` scales that margin when mission time runs faster than real time.
+    """
 
     def __init__(self, rng: Random, pace: int = 1) -> None:
         self._rng = rng
@@ -200,6 +242,7 @@ class Auctioneer:
         return len(self._open)
 
     def next_deadline(self) -> Instant | None:
+        """Return the earliest bid deadline of the open auctions, or None if none is open."""
         return min((auction.until for auction in self._open.values()), default=None)
 
     def open(
@@ -211,16 +254,24 @@ class Auctioneer:
         kind: Kind = "onnx",
         priority: int = 5,
     ) -> list[tuple[NodeId, Probe]]:
-        """Probes to be sent; none where to ask costs more than it gains."""
+        """Open an auction for `lots` among the candidates in `table`.
+
+        Args:
+            subject: An opaque value that is returned with the results, as `Auction.subject`.
+
+        Returns:
+            The probes to send, each with its destination. The list is empty if probing is not
+                worthwhile; the lots are then assigned at once and appear in `take_results`.
+        """
         auction = Auction(subject, lots, table, asked_at=now, decided_at=now)
         auction.left = sorted(range(len(lots)), key=lambda i: -lots[i].work_ns)
         auction.links_ns = table.busy_ns
         if auction.links_ns > CROWDED_NS:
-            auction.left.reverse()  # near slots, where no link is full, go to as many as can be
+            auction.left.reverse()  # shortest first, so that more lots avoid the congested links
         if table.between_ns is not None:
-            auction.left = range(len(lots))  # pipelines, part by part
+            auction.left = range(len(lots))  # pipelines are placed in stage order
         if len(self._open) < AUCTIONS_MAX and worth_asking(table, lots):
-            auction.asked = self._draw(table, lots)
+            auction.asked = self._sample(table, lots)
         if not auction.asked:
             self._assign(auction)
             return []
@@ -231,12 +282,15 @@ class Auctioneer:
         self._open[self._last_id] = auction
         total_ns = sum(lot.work_ns for lot in lots)
         held_ns = min(total_ns // len(auction.asked), WORK_NS_MAX)
-        hold_ns = max(slowest_ns, self._patience_ns)  # longer would keep other work off
+        hold_ns = max(slowest_ns, self._patience_ns)  # a longer hold would block other work
         probe = Probe(self._last_id, kind, priority, held_ns, hold_ns)
         return [(node, probe) for node in auction.asked]
 
     def on_bid(self, source: NodeId, bid: Bid, now: Instant) -> None:
-        """Assign at once the lots that no bid still to come could have done sooner."""
+        """Record a bid, and assign every lot that no outstanding bid is expected to improve.
+
+        Duplicate bids, late bids and bids from nodes that were not probed are ignored.
+        """
         auction = self._open.get(bid.ask)
         if auction is None or source not in auction.asked:
             return
@@ -255,57 +309,69 @@ class Auctioneer:
             self._decide(bid.ask)
 
     def wake(self, now: Instant) -> None:
+        """Decide every auction whose bid deadline has passed."""
         for ask in [ask for ask, auction in self._open.items() if auction.until <= now]:
             self._open[ask].decided_at = now
             self._decide(ask)
 
     def take_results(self) -> list[Auction]:
-        """What was assigned since the last call: each auction as it stood then."""
+        """Return and clear the rounds of assignments made since the last call.
+
+        Each entry is a snapshot of an auction at that round, so one auction may appear several
+        times.
+        """
         decided = self._decided
         self._decided = []
         return decided
 
     # --- one auction ----------------------------------------------------------------------------
 
-    def _draw(self, table: CandidateTable, lots: Sequence[Lot]) -> dict[NodeId, int]:
-        """Some of the best for the largest lot, the better the likelier, and for a usual one."""
+    def _sample(self, table: CandidateTable, lots: Sequence[Lot]) -> dict[NodeId, int]:
+        """Sample the nodes to probe, favouring those with an early result, and return their rows.
+
+        Nodes are scored for the longest lot. Unless the lots are short, about half of the probes go
+        to nodes scored for a lot of median length instead.
+        """
         largest_ns = max(lot.work_ns for lot in lots)
         size_bytes = max(lot.size_bytes for lot in lots)
-        barred = set(lots[0].refused).intersection(*(lot.refused for lot in lots))
-        refused = [row for row, node in enumerate(table.nodes) if node in barred] if barred else []
+        excluded = set(lots[0].refused).intersection(*(lot.refused for lot in lots))
+        refused = (
+            [row for row, node in enumerate(table.nodes) if node in excluded] if excluded else []
+        )
         places = from_beacons(table, 1)
         ends = places.ends_ns(largest_ns, refused, size_bytes)
         reach_ns = max(round(REACH * largest_ns), _farthest_ns(table, lots))
         near = int(np.searchsorted(table.to_ns, reach_ns, "right"))
         low_ns, high_ns = SPREAD_WORK_NS
         spread = round(SPREAD * min(max(largest_ns, low_ns), high_ns))
-        chance = np.frombuffer(self._rng.randbytes(2 * near), np.uint16) & 4095
-        luck = spread * _LUCK[chance] >> 10
+        quantiles = np.frombuffer(self._rng.randbytes(2 * near), np.uint16) & 4095
+        noise = spread * _GUMBEL[quantiles] >> 10
         count = _probe_count(lots)
-        drawn = _first_rows(ends[:near], luck, count)
+        sampled = _first_rows(ends[:near], noise, count)
         if largest_ns >= SHORT_NS and len(lots) > 1:
-            kept = drawn[: max(PROBES_A_SHARD, count // 2)]
-            usual_ns = sorted(lot.work_ns for lot in lots)[(len(lots) - 1) // 2]
-            ends = places.ends_ns(usual_ns, refused, size_bytes)[:near].copy()
+            kept = sampled[: max(PROBES_PER_SHARD, count // 2)]
+            median_ns = sorted(lot.work_ns for lot in lots)[(len(lots) - 1) // 2]
+            ends = places.ends_ns(median_ns, refused, size_bytes)[:near].copy()
             ends[kept] = NEVER_NS
-            drawn = [*kept, *_first_rows(ends, luck, count - len(kept)), *drawn[len(kept) :]]
-        return {table.nodes[row]: row for row in list(dict.fromkeys(drawn))[:count]}
+            sampled = [*kept, *_first_rows(ends, noise, count - len(kept)), *sampled[len(kept) :]]
+        return {table.nodes[row]: row for row in list(dict.fromkeys(sampled))[:count]}
 
     def _decide(self, ask: int) -> None:
-        """Assign what can be; an auction with lots left goes on."""
+        """Run a round of assignments in auction `ask`, and keep it open if lots remain."""
         rest = self._assign(self._open.pop(ask))
         if rest is not None:
             self._open[ask] = rest
 
     def _assign(self, auction: Auction) -> Auction | None:
-        """Each lot to where its result is at the sink first, until that is a node that is still to
-        answer; the rest of the auction, if any is left.
+        """Assign lots in order, stopping at the first whose best node has yet to answer.
+
+        Return the auction for the remaining lots, or None if no lot remains.
         """
         table = auction.candidates
         now = auction.decided_at
         earlier = list(auction.earlier)
         if table.between_ns is not None and auction.silent and now < auction.until:
-            return auction  # all parts of a pipeline at once, by all answers
+            return auction  # a pipeline is placed as a whole, so it waits for every bid
         queue = table.queue_ns
         room = table.room.copy()
         expected = None
@@ -348,24 +414,24 @@ class Auctioneer:
 
 
 def worth_asking(table: CandidateTable, lots: Sequence[Lot]) -> bool:
-    """Whether a slot taken in the meantime would cost more than to ask the nearest nodes."""
+    """Return whether the expected cost of stale beacons exceeds the round trip of probing."""
     if len(table.nodes) < 2:
         return False
     mean_ns = sum(lot.work_ns for lot in lots) / len(lots)
     return RISK * math.sqrt(table.busy) * mean_ns > 2 * _farthest_ns(table, lots)
 
 
-def _first_rows(ends: Longs, luck: Longs, count: int) -> list[int]:
-    """So many rows where work ends first, but for luck."""
-    order = np.argsort(ends - luck, kind="stable")[:count].tolist()
+def _first_rows(ends: Longs, noise: Longs, count: int) -> list[int]:
+    """Return up to `count` available rows with the earliest finish after subtracting `noise`."""
+    order = np.argsort(ends - noise, kind="stable")[:count].tolist()
     return [row for row in order if ends[row] < NEVER_NS]
 
 
 def _probe_count(lots: Sequence[Lot]) -> int:
     is_short = max(lot.work_ns for lot in lots) < SHORT_NS
-    return min(PROBES_MAX, (PROBES_A_SHORT if is_short else PROBES_A_SHARD) * len(lots))
+    return min(PROBES_MAX, (PROBES_PER_SHORT_SHARD if is_short else PROBES_PER_SHARD) * len(lots))
 
 
 def _farthest_ns(table: CandidateTable, lots: Sequence[Lot]) -> Duration:
-    """How far it is to the last of as many nodes as are to be probed, if these are the nearest."""
+    """Return the one-way delay of the smallest radius that holds enough nodes to probe."""
     return int(table.to_ns[min(_probe_count(lots), len(table.nodes)) - 1])

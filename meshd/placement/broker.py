@@ -1,4 +1,4 @@
-"""Finds nodes for shards: `ResourceBroker` takes requests, and names the nodes when it knows."""
+"""The entry point to placement: `ResourceBroker` turns placement requests into node choices."""
 
 from __future__ import annotations
 
@@ -21,26 +21,37 @@ from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec, StageSpec
 from protocols.types import SECOND, Duration, Instant, JobId, NodeId
 
 NODES_MAX = 1 << 20
-"""Candidates for work with constraints: nodes that meet them may be far."""
+"""Candidate limit for jobs with constraints or required features.
+
+It is effectively unlimited, because the only eligible nodes may be far away.
+"""
 
 EXPLANATIONS_MAX = 4_096
-"""Shards whose candidates are remembered; the oldest are forgotten."""
+"""Maximum number of shard placements kept for `meshd job explain`. The oldest is evicted first."""
 
 
 @dataclass(frozen=True, slots=True)
 class ShardPlacement:
-    """The node that a shard should go to; None where no node takes it now."""
+    """The placement decision for one shard."""
 
     job: JobId
     shard: int
     lot: Lot
     node: NodeId | None
+    """The node to offer the shard to, or None if no node can take it now."""
     begins_at: Instant
-    """When its inputs are expected."""
+    """Time at which the shard's inputs are expected to exist.
+
+    In a pipeline this is the end of the previous stage. Otherwise it is the time of the decision.
+    """
 
 
 class ResourceBroker:
-    """Puts shards up for auction among the nodes that beacons and routes offer."""
+    """Finds nodes for shards by auctioning them among the reachable, eligible nodes.
+
+    Call `request`, pass on bids and timer expiries through `on_bid` and `wake`, and collect the
+    decisions with `take_placements`. The broker also learns how long each type of work takes.
+    """
 
     def __init__(
         self,
@@ -59,22 +70,27 @@ class ResourceBroker:
         self._estimates = RuntimeEstimates()
         self._candidates = CandidateCache()
         self._explanations: dict[tuple[JobId, int], tuple[Auction, int]] = {}
-        """Of each shard the auction that it was placed by, and its lot there."""
+        """The auction that placed each (job, shard), and the shard's lot index in that auction."""
 
     @property
     def auctions(self) -> int:
-        """How many are under way."""
+        """The number of auctions that are waiting for bids."""
         return len(self._auctioneer)
 
     @property
     def explanations(self) -> int:
+        """The number of shard placements that `explain` can still report on."""
         return len(self._explanations)
 
     def next_deadline(self) -> Instant | None:
         return self._auctioneer.next_deadline()
 
     def request(self, request: PlacementRequest, now: Instant) -> list[Effect]:
-        """Look for nodes: `take_placements` has them, at once or after the bids asked for."""
+        """Start placing the requested shards, and return the effects that send the probes.
+
+        The decisions appear in `take_placements`: immediately if no node is probed, otherwise as
+        the bids arrive.
+        """
         work_ns = self.expect(request.work, request.heaviest)
         is_free = request.spec.placement == PlacementSpec() and not features_of(request.spec)
         count = None if is_free else NODES_MAX
@@ -107,7 +123,7 @@ class ResourceBroker:
         self._auctioneer.wake(now)
 
     def take_placements(self, now: Instant) -> list[ShardPlacement]:
-        """What was decided since the last call."""
+        """Return and clear the placement decisions made since the last call."""
         return [
             placement
             for auction in self._auctioneer.take_results()
@@ -130,17 +146,23 @@ class ResourceBroker:
         return placements
 
     def explain(self, job: JobId, shard: int) -> tuple[Instant, list[RankedCandidate]] | None:
-        """When a shard was placed last, and how each candidate stood; None once forgotten."""
+        """Return the time of a shard's latest placement and the ranking of its candidates.
+
+        Return None if the shard was never placed here or its record has been evicted.
+        """
         explanation = self._explanations.get((job, shard))
         if explanation is None:
             return None
         auction, lot = explanation
         return auction.decided_at, rank_candidates(auction, lot)
 
-    # --- what shards take -----------------------------------------------------------------------
+    # --- run times and sizes of shards ----------------------------------------------------------
 
     def _lots(self, request: PlacementRequest) -> list[Lot]:
-        """Shards run the same, but for parts of pipelines, of which each has a model of its own."""
+        """Return an auction lot for each requested shard.
+
+        All shards run the request's work, except pipeline stages, which each have their own model.
+        """
         lots = []
         for shard in request.shards:
             gang = request.gangs.get(shard)
@@ -158,22 +180,32 @@ class ResourceBroker:
         refused: tuple[NodeId, ...] = (),
         gang: int | None = None,
     ) -> Lot:
-        """What a shard that runs this work asks of its node."""
+        """Describe a shard for an auction: its expected run time and its input and output sizes.
+
+        Args:
+            work: The job or stage that the shard runs.
+            own: The shard's own input and weight.
+            refused: Nodes that must not get the shard.
+            gang: The first shard of the shard's pipeline, or None if it is not in a pipeline.
+        """
         blobs = (work.model, *(file.cid for file in work.files), own.input)
         size_bytes = self.transfer_costs.size_bytes(blobs)
         return Lot(self.expect(work, own), refused, size_bytes, gang, work.output_bytes)
 
     def expect(self, work: JobSpec | StageSpec, own: ShardSpec) -> Duration:
-        """How long a shard that runs this work will take at speed 1."""
+        """Return the expected run time of shard `own` of `work` on a node of speed 1."""
         return self._estimates.expect(_sort(work), claimed_ns(work, own))
 
     def learn(self, spec: JobSpec, own: ShardSpec, took_ns: Duration) -> None:
-        """A shard of this job has taken so long, at speed 1."""
+        """Update the run time estimates with a finished shard's time, normalized to speed 1."""
         work = spec.work(own)
         longest_ns = round(work.limits.wall_s * SECOND)
         self._estimates.learn(_sort(work), claimed_ns(work, own), min(took_ns, longest_ns))
 
 
 def _sort(work: JobSpec | StageSpec) -> tuple[str, str]:
-    """Work of one sort is taken to be alike. Commands have no model: their name counts."""
+    """Return the key under which run times are learned: the kind and the model.
+
+    Commands have no model, so the name of the job or stage is used instead.
+    """
     return work.kind, work.model or work.name

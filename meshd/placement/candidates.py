@@ -1,7 +1,7 @@
-"""Nodes that could run a shard, as rows (`Candidate`) and as columns (`CandidateTable`).
+"""The nodes that could run a shard, as records (`Candidate`) and as arrays (`CandidateTable`).
 
-Beacons and routes give a `Candidate` for each node; everything that compares nodes works on the
-columns, which `CandidateCache` keeps from one request to the next.
+Each node's load beacon and route yield one `Candidate`. Code that compares nodes is vectorized and
+works on the arrays, which `CandidateCache` updates incrementally between requests.
 """
 
 from __future__ import annotations
@@ -22,41 +22,45 @@ Longs: TypeAlias = NDArray[np.int64]
 Floats: TypeAlias = NDArray[np.float64]
 
 DelayBetween: TypeAlias = Callable[[int, int], Longs]
-"""(row of a candidate, bytes of its output) -> how long until that is at each other candidate."""
+"""A function that gives the delay from one pipeline stage to the next.
+
+It takes the row of the candidate that produces an output and the output's size in bytes, and
+returns the time until the output is available at each candidate.
+"""
 
 NEVER_NS = 1 << 60
-"""Later than anything that happens."""
+"""Sentinel time, later than any real one, that marks a candidate as unable to take a shard."""
 
 CROWDED_NS = 5 * SECOND
-"""When a link of this node is busy for longer, work waits for links rather than for slots."""
+"""Link backlog above which this node counts as congested: links, not slots, are the bottleneck."""
 
 MAINS = Power(100, 0)
-"""Stands for a node that publishes no power: it is never short of it, nor warm."""
+"""Power state assumed for a node that publishes none: a full battery and no heat."""
 
 
 class Candidate(NamedTuple):
-    """A node that could run a shard, as far as its last beacon and the routes tell."""
+    """A node that could run a shard, as described by its latest load beacon and its route."""
 
     node: NodeId
     slots: int
     wait_ns: Duration
-    """Until a slot is free there: as published, plus what was sent there since."""
+    """Time until the node has a free slot: its published wait plus the work sent to it since."""
     speed: float
     to_ns: Duration
-    """From the scheduler to the node."""
+    """One-way delay from the job's coordinator to the node."""
     back_ns: Duration
-    """From the node to the sink."""
+    """One-way delay from the node to the sink, which collects the job's results."""
     room: int = 1 << 20
-    """Shards it still takes before it declines."""
+    """Number of additional shards that the node accepts before its queue is full."""
     free: int | None = None
-    """Slots that are free once that wait is over; None: all of them."""
+    """Number of slots that are free after `wait_ns`, or None if all of them are."""
     power: Power | None = None
-    """Its battery and radiator as published; None on mains power."""
+    """The node's published battery charge and temperature, or None if it is on mains power."""
     light: SunlightProfile = ALWAYS_SUNLIT
 
 
 class CandidatePower(NamedTuple):
-    """Batteries and radiators of candidates, and when the Sun shines there."""
+    """The battery charge, temperature and sunlight profile of each candidate, as arrays."""
 
     charge: Longs
     temperature_k: Longs
@@ -64,49 +68,58 @@ class CandidatePower(NamedTuple):
 
 
 class CandidateTable(NamedTuple):
-    """Candidates as columns, the nearest first; ties go to the first."""
+    """The candidate nodes as parallel arrays with one row per node.
+
+    Rows are ordered nearest first, and the earlier row wins a tie.
+    """
 
     nodes: Sequence[NodeId]
     to_ns: Longs
-    """One way, for a probe or its bid."""
+    """One-way delay of a probe or a bid between the coordinator and each node."""
     ready_ns: Longs
-    """From an offer to when the shard's inputs are there."""
+    """Time from sending an offer until the node has the shard's inputs, without
+    transmission time.
+    """
     wait_ns: Longs
-    """Until a slot is free, as published, plus what was sent there since."""
+    """Time until each node has a free slot: its published wait plus the work sent to it since."""
     free: Longs
-    """Slots free then."""
+    """Number of slots that each node has free after `wait_ns`."""
     speed: Floats
     after_ns: Longs
-    """From the end of the work to the result at the sink, and what a run costs (`cost_ns`)."""
+    """Time from the end of a run until its result reaches the sink, plus the penalty `cost_ns`."""
     room: Longs
+    """Number of additional shards that each node accepts before its queue is full."""
     busy: float
-    """The share of all their slots that are in use."""
+    """Fraction of all the candidates' slots that are in use, from 0 to 1."""
     over: Longs
-    """The number of the link that inputs leave this node by; -1 where they need none."""
+    """Index of the local link that carries inputs to each node, or -1 if no link is needed."""
     queue_ns: Longs
-    """Until that link has carried what was given to it."""
+    """Time until the local link towards each node has sent its current backlog."""
     ns_a_byte: Floats
-    """How long a byte of input keeps it busy; 0 where that is not known."""
+    """Transmission time per byte on the local link towards each node, or 0 if it is unknown."""
     cost_ns: Longs
-    """What a run costs the node's battery and radiator, as time."""
+    """Penalty for the battery drain and heat that a run causes on each node, expressed as time."""
     powers: CandidatePower | None = None
-    """None where all are on mains power, and once `cost_ns` is known."""
+    """The power state from which `with_energy_cost` computes `cost_ns`.
+
+    It is None if all nodes are on mains power, and after `cost_ns` has been computed.
+    """
     between_ns: DelayBetween | None = None
-    """For pipelines alone."""
+    """The delay between consecutive stages when a pipeline is being placed, otherwise None."""
 
     @property
     def busy_ns(self) -> Duration:
-        """Until every link of this node has carried what was given to it."""
+        """The longest backlog among the local links towards the candidates."""
         return int(self.queue_ns.max(initial=0))
 
 
 def utilization(slots: int, idle: int) -> float:
-    """The share of slots that are in use."""
+    """Return the fraction of `slots` that are in use when `idle` of them are free."""
     return 1.0 - idle / max(1, slots)
 
 
 def with_energy_cost(table: CandidateTable, work_ns: Duration, now: Instant) -> CandidateTable:
-    """The same candidates, with what so much work costs batteries and radiators, as time."""
+    """Return the table with each node's battery and heat penalty for a run of `work_ns` added."""
     if table.powers is None:
         return table
     begin = now + table.wait_ns
@@ -117,16 +130,21 @@ def with_energy_cost(table: CandidateTable, work_ns: Duration, now: Instant) -> 
 
 @dataclass(slots=True)
 class CandidateColumns:
-    """All candidates as columns, those without room too."""
+    """The cached arrays for all candidates, including those whose queues are full."""
 
     nodes: list[NodeId]
     numbers: Longs
-    """(8, candidates): slots, wait, free slots, to, back, room, charge and temperature."""
+    """The integer fields of the candidates, as an array of shape (8, candidates).
+
+    Its rows are slots, wait, free slots, delay to the node, delay to the sink, room, battery charge
+    and temperature.
+    """
     speed: Floats
     lights: list[SunlightProfile]
 
     @classmethod
     def of(cls, candidates: Sequence[Candidate]) -> CandidateColumns:
+        """Convert a sequence of candidates to arrays."""
         columns = list(zip(*candidates, strict=True)) or [()] * len(Candidate._fields)
         nodes, slots, waits, speeds, to, back, rooms, published, powers, lights = columns
         free = [s if f is None else f for s, f in zip(slots, published, strict=True)]
@@ -138,13 +156,16 @@ class CandidateColumns:
         return cls(list(nodes), numbers, np.array(speeds, np.float64), list(lights))
 
     def take(self, rows: Longs) -> CandidateColumns:
-        """The candidates of these rows alone."""
+        """Return a copy that contains only the candidates in `rows`."""
         nodes = [self.nodes[row] for row in rows]
         lights = [self.lights[row] for row in rows]
         return CandidateColumns(nodes, self.numbers[:, rows], self.speed[rows], lights)
 
     def replace(self, rows: list[int], new: CandidateColumns) -> CandidateColumns:
-        """A copy with new candidates in some rows: tables made of the old ones stay true."""
+        """Return a copy in which the candidates in `rows` are replaced by those in `new`.
+
+        The arrays are copied so that tables built from the old ones remain valid.
+        """
         columns = CandidateColumns(
             self.nodes[:], self.numbers.copy(), self.speed.copy(), self.lights[:]
         )
@@ -157,7 +178,10 @@ class CandidateColumns:
 
 
 class CandidateCache:
-    """Makes tables. Most candidates are the very objects of last time: their columns are kept."""
+    """Builds candidate tables, converting only the candidates that changed since the last call.
+
+    Changes are detected by object identity: most candidates are the same objects as last time.
+    """
 
     def __init__(self) -> None:
         self._candidates: list[Candidate] = []
@@ -165,8 +189,10 @@ class CandidateCache:
         self._lights: tuple[list[SunlightProfile], SunlightProfiles] = ([], SunlightProfiles.of([]))
 
     def table_of(self, candidates: list[Candidate]) -> CandidateTable:
-        """Candidates with room. Work can start after three one-way trips: the offer travels out,
-        the inputs are asked for, and travel out.
+        """Return a table of the candidates that have slots and room in their queue.
+
+        A shard can start after three one-way delays: the offer travels to the node, the node
+        requests the inputs, and the inputs travel to the node.
         """
         self._update(candidates)
         columns = self._columns
@@ -213,7 +239,7 @@ class CandidateCache:
         last, profiles = self._lights
         if lights == last:
             return profiles
-        # Each second other nodes are nearest; mostly these are the same in another order.
+        # The nearest nodes change every second, but usually only their order does.
         places = {id(light): place for place, light in enumerate(last)}
         rows = [places.get(id(light), -1) for light in lights]
         profiles = SunlightProfiles.of(lights) if -1 in rows else profiles.take(rows)
@@ -222,5 +248,5 @@ class CandidateCache:
 
 
 def table_of(candidates: Sequence[Candidate]) -> CandidateTable:
-    """A table that is made only once."""
+    """Build a single candidate table without keeping a cache."""
     return CandidateCache().table_of(list(candidates))

@@ -1,7 +1,7 @@
-"""Where a job says that its shards may run: which nodes meet that, and why others do not.
+"""Placement constraints: which nodes a job may run on, and why the others are ruled out.
 
-`PlacementConstraints` reads what nodes publish of themselves (names, labels, certificates) and, for
-regions and sunlight, the orbits of the contact plan.
+`PlacementConstraints` checks what nodes publish about themselves (features, labels and
+certificates). For region and sunlight constraints it uses the orbits in the contact plan.
 """
 
 from __future__ import annotations
@@ -26,19 +26,23 @@ from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, PlacementSpec
 from protocols.types import Duration, Instant, NodeId
 
 CERTIFICATES_MAX = 16_384
-"""Whose operators are remembered."""
+"""Size of the LRU cache that maps a node's certificate to the operator named in it."""
 
 Check: TypeAlias = Callable[[NodeId, Instant, Instant], str]
-"""(node, when a shard would start there, when it would end) -> why it may not; "" when it may."""
+"""A function that tests one constraint for a node and the start and end times of a run.
+
+It returns the reason why the shard may not run there, or "" if it may.
+"""
 
 EligibleGroup: TypeAlias = tuple[tuple[int, ...], list[Candidate]]
-"""Shards, and the nodes that each of them may run on, the nearest first."""
+"""A set of shard numbers and the nodes on which they may run, nearest first."""
 
 
 class PlacementConstraints:
-    """Checks whole runs: a node must meet the constraints from the start of a shard to its end.
+    """Filters candidate nodes by a job's placement constraints.
 
-    Beyond the end of the contact plan nothing is known, and runs count as meeting them.
+    A node must satisfy the constraints for the whole run of a shard, from start to end. Nothing is
+    known beyond the end of the contact plan, so that part of a run is assumed to satisfy them.
     """
 
     def __init__(self, router: Router) -> None:
@@ -47,9 +51,11 @@ class PlacementConstraints:
     def eligible_groups(
         self, request: PlacementRequest, candidates: list[Candidate], now: Instant
     ) -> list[EligibleGroup]:
-        """Shards with the nodes that each may run on.
+        """Group the requested shards by the candidates on which they may run.
 
-        Spread ones go to the planes or operators that have the fewest yet, the nearest first.
+        Without a `spread` constraint there is one group. With it, each shard goes to the orbital
+        plane or operator that has the fewest shards of the job so far, and ties go to the one that
+        can start first. A shard that all of those have declined is left out.
         """
         nodes = self._few_nodes(request.spec.placement)
         if nodes is not None:
@@ -90,7 +96,10 @@ class PlacementConstraints:
     def reasons(
         self, request: PlacementRequest, candidates: Sequence[Candidate], now: Instant
     ) -> dict[NodeId, str]:
-        """Why shards may not run on these nodes, for people; those that may are left out."""
+        """Return a human-readable reason for each candidate that violates the job's constraints.
+
+        Eligible candidates are omitted.
+        """
         spec = request.spec
         checks = [*self._fixed_checks(spec), *self._position_checks(spec.placement)]
         reasons: dict[NodeId, str] = {}
@@ -102,13 +111,13 @@ class PlacementConstraints:
         return reasons
 
     def permanent_reasons(self, spec: JobSpec, nodes: Sequence[NodeId]) -> dict[NodeId, str]:
-        """Why shards may not run on these nodes, wherever they fly."""
+        """Return a reason for each node that violates a constraint unrelated to its position."""
         checks = list(self._fixed_checks(spec))
         reasons = {node: _first_reason(checks, node, 0, 0) for node in nodes}
         return {node: reason for node, reason in reasons.items() if reason}
 
     def _few_nodes(self, spec: PlacementSpec) -> frozenset[NodeId | None] | None:
-        """The few nodes that can meet the constraints at all; None where it may be any."""
+        """Return the only nodes that can satisfy `nodes` or `region`, or None if any node might."""
         plan = self._router.plan
         if spec.nodes:
             return frozenset(spec.nodes)
@@ -117,13 +126,16 @@ class PlacementConstraints:
         return frozenset(map(self._router.node_at, coverage_of(plan, spec.region).by_site))
 
     def _group(self, request: PlacementRequest, node: NodeId) -> object:
-        """The plane or operator of a node; itself where it has none."""
+        """Return the node's orbital plane or operator for `spread`, or the node if it has none."""
         if request.spec.placement.spread == "operators":
             return self._operator_of(node) or node
         return plane_of(self._router, node)
 
     def _operator_of(self, node: NodeId) -> NodeId | None:
-        """The operator in a node's certificate. Where operators are trusted, it was checked."""
+        """Return the operator named in the node's certificate, or None without a readable one.
+
+        The signature is not checked here. A mesh with trusted operators has already verified it.
+        """
         member = self._router.members.get(node)
         certificate = member.presence.certificate if member else None
         return None if certificate is None else _operator_in(certificate)
@@ -131,7 +143,7 @@ class PlacementConstraints:
     # --- checks ---------------------------------------------------------------------------------
 
     def _fixed_checks(self, job: JobSpec) -> Iterator[Check]:
-        """On what a node is."""
+        """Yield the job's checks on features, accelerator, node id, labels and operator."""
         spec = job.placement
         if features := features_of(job):
             yield self._features(features)
@@ -146,7 +158,7 @@ class PlacementConstraints:
             yield self._operator(spec.operator)
 
     def _position_checks(self, spec: PlacementSpec) -> Iterator[Check]:
-        """On where a node is."""
+        """Yield the job's checks that depend on a node's position: region and sunlight."""
         if spec.region is None and not spec.sunlit:
             return
         plan = self._router.plan
@@ -192,7 +204,7 @@ class PlacementConstraints:
         return check
 
     def _sunlit(self, plan: ContactPlan) -> Check:
-        """Whether the Sun shines on a node for a whole run."""
+        """Return a check that a node is in full sunlight for the whole run."""
         vertex = self._router.table_request().vertex
 
         def check(node: NodeId, start: Instant, end: Instant) -> str:
@@ -211,8 +223,8 @@ class PlacementConstraints:
         return check
 
     def _over(self, plan: ContactPlan, times: CoverageTimes) -> Check:
-        """Whether a node is over a region for a whole run."""
-        vertex = self._router.table_request().vertex  # of a node with an orbit: its site
+        """Return a check that a node is over the region for the whole run."""
+        vertex = self._router.table_request().vertex  # a node with an orbit has its site as vertex
 
         def check(node: NodeId, start: Instant, end: Instant) -> str:
             site = vertex.get(node, plan.n_sites)
@@ -231,13 +243,13 @@ class PlacementConstraints:
 
 
 def missing_features(router: Router, node: NodeId, wanted: frozenset[str]) -> frozenset[str]:
-    """Those that the presence of a node does not name."""
+    """Return the features in `wanted` that the node does not advertise (all, if it is unknown)."""
     member = router.members.get(node) if wanted else None
     return wanted.difference(member.presence.features) if member else wanted
 
 
 def plane_of(router: Router, node: NodeId) -> NodeId | int:
-    """The orbital plane of a node; where none is known, or it is on the ground, the node itself."""
+    """Return the node's orbital plane, or its id if it is on the ground or has no known plane."""
     plan = router.plan
     site = router.site(node)
     plane = -1 if plan is None or site is None else orbital_planes(plan)[site]
@@ -249,7 +261,7 @@ def _first_reason(checks: Sequence[Check], node: NodeId, start: Instant, end: In
 
 
 def _begin_ns(candidate: Candidate) -> Duration:
-    """How long until a shard could start there."""
+    """Return the time until a shard could start on the candidate."""
     return max(3 * candidate.to_ns, candidate.wait_ns)
 
 

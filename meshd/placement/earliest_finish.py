@@ -1,8 +1,9 @@
-"""Gives each shard to the node where its result arrives first, as HEFT does (Topcuoglu 2002).
+"""Earliest-finish-time list scheduling, as in HEFT (Topcuoglu 2002).
 
-`EarliestFinish` fills the slots of candidates one shard after the other. `place_pipelines` does the
-same for shards that feed each other: there the best node for each part alone is not the best for
-all, since outputs go over the links between their nodes.
+`EarliestFinish` assigns shards one at a time, each to the node whose result would reach the sink
+first. `place_pipelines` does the same for shards that feed each other. Their outputs cross the
+links between the chosen nodes, so the best node for one stage alone may not be the best for the
+pipeline, and a beam search is used.
 """
 
 from __future__ import annotations
@@ -18,24 +19,36 @@ from meshd.placement.candidates import NEVER_NS, CandidateTable, DelayBetween, F
 from meshd.placement.request import Lot
 from protocols.types import Duration
 
-SPARE = 0.1
-"""A result is in time if it arrives sooner than the last one by this part of its run, or by the
-part of all slots that are idle: where many are, the fast ones are not scarce, and estimates may be
-wrong.
+SLACK_MIN = 0.1
+"""Minimum safety margin for putting a shard on a slower node, as a fraction of its run time.
+
+The shard's result must arrive this much before the job's last result. The margin rises to the
+fraction of idle slots if that is larger: fast slots are then plentiful, so it is not worth risking
+a wrong estimate.
 """
 
-WORTH = 2
-CARE = 3
-"""Where there is time, a slot counts by so much of the work for each unit of its speed, and what a
-run costs a battery or a radiator counts so many times."""
+SPEED_WEIGHT = 2
+"""Weight of the penalty for using a fast slot for a shard that is off the critical path.
+
+The penalty is `SPEED_WEIGHT * work * speed`, added to the shard's finish time.
+"""
+
+ENERGY_WEIGHT = 3
+"""Additional weight of the battery and heat penalty for a shard that is off the critical path."""
 
 
 class EarliestFinish:
-    """Slots of candidates, filled one shard after the other.
+    """A tentative schedule of the candidates' slots, filled one shard at a time.
 
-    So many slots of each candidate (`free`) are free after `wait_ns`, but for those rows whose
-    slots are `known` one by one: as a heap of when each is free, or as an empty one, which is full.
-    Times count from `since_ns` after the table was made; no work begins before `begin_ns`.
+    Args:
+        table: The candidates. The arrays below have one entry for each of its rows.
+        wait_ns: Time until each candidate has free slots.
+        free: Number of slots that each candidate has free after `wait_ns`.
+        speed: The speed of each candidate.
+        begin_ns: Additional delay before work can begin.
+        since_ns: Age of the table. All times are relative to the end of this interval.
+        known: Exact free times of the slots of some rows, each as a heap. These override `wait_ns`
+            and `free`. An empty heap means that the candidate takes no work.
     """
 
     def __init__(
@@ -62,13 +75,20 @@ class EarliestFinish:
         self._first: Longs = np.where((free > 0) & (self._room > 0), wait_ns, NEVER_NS)
         for row, times in self._known.items():
             self._first[row] = times[0] if times and self._room[row] > 0 else NEVER_NS
-        self._spare = max(SPARE, 1 - table.busy)
+        self._slack = max(SLACK_MIN, 1 - table.busy)
         self._asked: tuple[Duration, int] | None = None
         self._begin = self._ends = self._first
 
     def ends_ns(self, work_ns: Duration, refused: Sequence[int] = (), size_bytes: int = 0) -> Longs:
-        """When the result of so much work on so many bytes would be at the sink, by candidate;
-        `NEVER_NS` for those that are full or in `refused`. Not to be changed.
+        """Return, for each candidate, the time until a shard's result would reach the sink.
+
+        The entry is at least `NEVER_NS` for a candidate that is full or refused. The array may be
+        cached, so the caller must not modify it.
+
+        Args:
+            work_ns: The shard's run time at speed 1.
+            refused: Rows of the candidates that must not get the shard.
+            size_bytes: Size of the inputs that must be transferred first.
         """
         if self._asked != (work_ns, size_bytes):
             self._asked = (work_ns, size_bytes)
@@ -82,7 +102,10 @@ class EarliestFinish:
         return ends
 
     def starts_ns(self, size_bytes: int = 0) -> Longs:
-        """When work on so many bytes could begin, by candidate; `NEVER_NS` where all is full."""
+        """Return, for each candidate, the time until a shard with `size_bytes` of input can start.
+
+        The entry is `NEVER_NS` for a candidate that is full.
+        """
         ready = self._ready
         if size_bytes:
             ready = ready + self._queue + np.rint(size_bytes * self._ns_a_byte).astype(np.int64)
@@ -92,8 +115,16 @@ class EarliestFinish:
     def assign(
         self, work_ns: Duration, ends_ns: Longs, size_bytes: int = 0, last_ns: Duration = 0
     ) -> int | None:
-        """Fill a slot where so much work ends first; or, of those where it ends well before
-        `last_ns`, the one that other work needs least. None when no candidate has room.
+        """Reserve a slot for a shard and return the chosen row, or None if no candidate has room.
+
+        The candidate with the earliest result is chosen. If several would deliver well before
+        `last_ns`, the one that other shards need least is chosen instead.
+
+        Args:
+            work_ns: The shard's run time at speed 1.
+            ends_ns: The array that `ends_ns` has just returned for this shard.
+            size_bytes: Size of the shard's inputs.
+            last_ns: Time until the job's latest result so far reaches the sink.
         """
         row = int(ends_ns.argmin()) if len(ends_ns) else -1
         if row < 0 or ends_ns[row] >= NEVER_NS:
@@ -105,22 +136,24 @@ class EarliestFinish:
         run = round(work_ns / float(self.speed[row]))
         self.occupy(row, int(self._begin[row]) + run, size_bytes)
         self._begin[row] = max(int(self._ready[row]), int(self._first[row]))
-        self._ends = self._ends.copy()  # the caller still reads the times of before
+        self._ends = self._ends.copy()  # the caller still holds the previous array
         self._ends[row] = int(self._begin[row]) + run + int(self.after_ns[row])
         return row
 
     def _costs_ns(self, work_ns: Duration, ends_ns: Longs, last_ns: Duration) -> Longs:
-        """What work that has time until `last_ns` takes away from other work, by candidate;
-        `NEVER_NS` where it would be later. Fast slots are for work that something waits for.
+        """Return each candidate's opportunity cost for a shard that may finish by `last_ns`.
+
+        Fast slots cost more, which saves them for shards on the critical path. The cost is
+        `NEVER_NS` where the shard would not finish in time.
         """
         run = work_ns / self.speed
-        worth = np.rint(WORTH * work_ns * self.speed).astype(np.int64)
-        taken = ends_ns + worth + CARE * self._cost_ns
-        costs: Longs = np.where(ends_ns + self._spare * run <= last_ns, taken, NEVER_NS)
+        worth = np.rint(SPEED_WEIGHT * work_ns * self.speed).astype(np.int64)
+        taken = ends_ns + worth + ENERGY_WEIGHT * self._cost_ns
+        costs: Longs = np.where(ends_ns + self._slack * run <= last_ns, taken, NEVER_NS)
         return costs
 
     def occupy(self, row: int, ends_ns: Duration, size_bytes: int = 0) -> None:
-        """A candidate's first free slot is taken until then."""
+        """Reserve the first free slot of `row` until `ends_ns`, and queue the input on its link."""
         if row not in self._known:
             self._known[row] = [int(self._wait[row])] * int(self._free[row])
         times = self._known[row]
@@ -130,12 +163,16 @@ class EarliestFinish:
         if size_bytes and self._over[row] >= 0:
             haul_ns = round(size_bytes * float(self._ns_a_byte[row]))
             self._queue[self._over == self._over[row]] += haul_ns
-            self._asked = None  # all behind that link begin later
+            self._asked = None  # drop the cache: every node behind that link now starts later
 
 
 def from_beacons(table: CandidateTable, wanted: int, begin_ns: Duration = 0) -> EarliestFinish:
-    """Slots as beacons publish them, for work that can begin after `begin_ns`. At most `wanted` of
-    a candidate count: more work than that queues there.
+    """Build a schedule from the loads that the candidates have published, without bids.
+
+    Args:
+        table: The candidates.
+        wanted: Maximum number of free slots counted per candidate. Further shards queue there.
+        begin_ns: Additional delay before work can begin.
     """
     return EarliestFinish(
         table, table.wait_ns, np.minimum(table.free, wanted), table.speed, begin_ns
@@ -145,21 +182,28 @@ def from_beacons(table: CandidateTable, wanted: int, begin_ns: Duration = 0) -> 
 # --- pipelines ------------------------------------------------------------------------------------
 
 PREFIXES_MAX = 4
-"""Ways to place the first parts of a pipeline that are followed, one for each node they end at."""
+"""Beam width for placing a pipeline: the number of partial placements kept after each stage.
+
+Each of them ends at a different node.
+"""
 
 PlacementRound: TypeAlias = tuple[int, Longs, int | None]
-"""A lot's index, when its result would be at the sink from each node, and the row it goes to."""
+"""The placement of one lot (the work of one shard).
+
+The tuple holds the lot's index, the time until its result would reach the sink from each candidate,
+and the chosen candidate's row, or None if no candidate can take it.
+"""
 
 
 class PipelinePrefix(NamedTuple):
-    """A way to place the first parts of a pipeline."""
+    """A placement of the first stages of a pipeline, as one state of the beam search."""
 
     ends_ns: Duration
-    """When the output of the last of them would be at the sink."""
+    """Time until the output of the last stage placed so far would reach the sink."""
     rows: tuple[int, ...]
-    """The candidate of each part."""
+    """The row of the candidate chosen for each stage."""
     arrivals: tuple[Longs, ...]
-    """Of each part, when its output would be at the sink from each candidate."""
+    """One array per stage: the time until its output would reach the sink from each candidate."""
 
 
 def place_pipelines(
@@ -169,7 +213,15 @@ def place_pipelines(
     refused: Callable[[int], list[int]],
     between_ns: DelayBetween,
 ) -> Iterator[PlacementRound]:
-    """Each pipeline that is left, part by part: all parts have a place, or none has."""
+    """Place pipelines with gang scheduling: every stage of a pipeline gets a node, or none does.
+
+    Args:
+        places: The schedule in which slots are reserved.
+        lots: All lots of the auction.
+        left: Indices of the lots to place, with the stages of each pipeline adjacent and in order.
+        refused: Returns the rows that must not get the lot with a given index.
+        between_ns: The delay from one stage to the next.
+    """
     for _, group in groupby(left, key=lambda index: lots[index].gang):
         parts = list(group)
         steps = _place_pipeline(
@@ -188,7 +240,11 @@ def _place_pipeline(
     refused: Sequence[list[int]],
     between_ns: DelayBetween,
 ) -> list[tuple[Longs, int | None]]:
-    """Of each part, when its output would be at the sink from each node, and where it goes."""
+    """Find nodes for the stages of one pipeline by beam search.
+
+    Return, for each stage, the time until its output would reach the sink from each candidate and
+    the chosen row. All rows are None if any stage cannot be placed.
+    """
     prefixes = [PipelinePrefix(0, (), ())]
     for number, (lot, refused_rows) in enumerate(zip(lots, refused, strict=True)):
         starts = places.starts_ns(lot.size_bytes)

@@ -1,7 +1,8 @@
-"""How long work will take, learnt from how long such work took.
+"""Run time estimates, learned from the measured run times of similar shards.
 
-Submitters guess a time for their shards, or name none. `RuntimeEstimates` corrects their claims:
-for each sort of work it fits how the time taken follows from the time claimed.
+Submitters guess how long their shards take, or give no estimate. `RuntimeEstimates` corrects these
+claims. For each type of work it fits an exponentially weighted linear regression of the logarithm
+of the measured time on the logarithm of the claimed time.
 """
 
 from __future__ import annotations
@@ -15,34 +16,44 @@ from protocols.jobspec import JobSpec, ShardSpec, StageSpec
 from protocols.types import MILLISECOND, SECOND, Duration
 
 SORTS_MAX = 1_024
-"""Sorts of work remembered; the one not seen for longest is forgotten first."""
+"""Maximum number of work types with a run time history. The least recently updated is evicted."""
 
-MEMORY = 0.95
-"""Each observation counts for so much less with every shard that follows."""
+DECAY = 0.95
+"""Factor by which the weight of each past observation is multiplied when a new one is added."""
 
-FAITH = 4.0
-"""Work claimed to take twice as long is expected to, until observations weigh more than this. It is
-a sum of squares: of the logarithms of the claims, about their mean.
+PRIOR_WEIGHT = 4.0
+"""Strength of the prior that run times are proportional to the submitter's claims.
+
+It has the same unit as the evidence that it is weighed against: the sum of the squared deviations
+of the logarithms of the claims from their mean.
 """
 
-DIGITS = 16
-"""Significant bits of an estimate. Processors differ in the last bits of a power, and runs are
-replayed."""
+SIGNIFICANT_BITS = 16
+"""Number of significant bits to which a run time estimate is rounded.
+
+CPUs differ in the last bits of `pow`, and rounding keeps replays deterministic.
+"""
 
 
 def claimed_ns(work: JobSpec | StageSpec, shard: ShardSpec) -> Duration:
-    """How long a shard takes at speed 1, by what its job says."""
+    """Return the shard's run time at speed 1 according to the submitter's estimate."""
     return round(min(work.estimate_s * shard.weight * SECOND, WORK_NS_MAX))
 
 
 class RuntimeEstimates:
-    """Expected times by sort of work. Until one was seen, what the job claims counts."""
+    """Predicts the run times of shards from past runs of the same type of work.
+
+    The submitter's claim is used unchanged until a shard of that type has finished.
+    """
 
     def __init__(self) -> None:
         self._histories: dict[Hashable, RuntimeHistory] = {}
 
     def learn(self, sort: Hashable, claimed_ns: Duration, took_ns: Duration) -> None:
-        """A shard of this sort took so long at speed 1."""
+        """Record that a shard of type `sort`, claimed to take `claimed_ns`, took `took_ns`.
+
+        Both times are normalized to speed 1.
+        """
         if claimed_ns <= 0:
             return
         history = self._histories.pop(sort, None) or RuntimeHistory.as_claimed(claimed_ns)
@@ -52,22 +63,26 @@ class RuntimeEstimates:
             del self._histories[next(iter(self._histories))]
 
     def expect(self, sort: Hashable, claimed_ns: Duration) -> Duration:
-        """How long a shard of this sort will take at speed 1."""
+        """Return the expected run time at speed 1 of a shard of type `sort` with the
+        given claim.
+        """
         history = self._histories.get(sort)
         if history is None or claimed_ns <= 0:
             return claimed_ns
         expected_ns = history.expect(claimed_ns)
         if expected_ns >= WORK_NS_MAX:
             return WORK_NS_MAX
-        unit = 1 << max(0, round(expected_ns).bit_length() - DIGITS)
+        unit = 1 << max(0, round(expected_ns).bit_length() - SIGNIFICANT_BITS)
         return round(expected_ns / unit) * unit
 
 
 @dataclass(slots=True)
 class RuntimeHistory:
-    """Weighted sums over the shards of one sort, the last ones first.
+    """Exponentially weighted statistics of the claimed and measured times of one type of work.
 
-    `products` and `squares` are about the means of the logarithms, updated as Welford does.
+    `claimed_ns` and `took_ns` are weighted sums, and `shards` is the total weight. `log_claimed`
+    and `log_took` are the means of the logarithms. `products` and `squares` are the sums of
+    products and of squares around those means, updated with Welford's algorithm.
     """
 
     claimed_ns: float
@@ -80,26 +95,29 @@ class RuntimeHistory:
 
     @classmethod
     def as_claimed(cls, claimed_ns: Duration) -> RuntimeHistory:
-        """Begins with one shard that took what was claimed."""
+        """Return a history seeded with one shard that took exactly the time claimed."""
         return cls(claimed_ns, claimed_ns, _log(claimed_ns), _log(claimed_ns))
 
     def add(self, claimed_ns: Duration, took_ns: Duration) -> None:
-        self.claimed_ns = MEMORY * self.claimed_ns + claimed_ns
-        self.took_ns = MEMORY * self.took_ns + took_ns
-        self.shards = MEMORY * self.shards + 1
+        """Decay the earlier observations and add a new one."""
+        self.claimed_ns = DECAY * self.claimed_ns + claimed_ns
+        self.took_ns = DECAY * self.took_ns + took_ns
+        self.shards = DECAY * self.shards + 1
         claimed = _log(claimed_ns)
         took = _log(took_ns)
         deviation = claimed - self.log_claimed
         self.log_claimed += deviation / self.shards
         self.log_took += (took - self.log_took) / self.shards
-        self.products = MEMORY * self.products + deviation * (took - self.log_took)
-        self.squares = MEMORY * self.squares + deviation * (claimed - self.log_claimed)
+        self.products = DECAY * self.products + deviation * (took - self.log_took)
+        self.squares = DECAY * self.squares + deviation * (claimed - self.log_claimed)
 
     def expect(self, claimed_ns: Duration) -> float:
-        """The mean time taken, times a power of the claim over the mean claim: the slope of a line
-        through the logarithms, 1 if claims are right and 0 if they tell nothing.
+        """Predict a run time as `mean measured time * (claim / mean claim) ** slope`.
+
+        The slope comes from the log-log regression. It is 1 if run times are proportional to the
+        claims, and 0 if the claims carry no information.
         """
-        slope = min(max(0.0, (self.products + FAITH) / (self.squares + FAITH)), 1.0)
+        slope = min(max(0.0, (self.products + PRIOR_WEIGHT) / (self.squares + PRIOR_WEIGHT)), 1.0)
         ratio = claimed_ns * self.shards / self.claimed_ns
         return self.took_ns / self.shards * math.pow(ratio, slope)
 

@@ -1,4 +1,4 @@
-"""Why a shard went to its node, candidate by candidate."""
+"""Explains a placement for `meshd job explain`: why each candidate was or was not chosen."""
 
 from __future__ import annotations
 
@@ -10,26 +10,36 @@ from meshd.placement.candidates import NEVER_NS, Longs
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, NodeId
 
 FIRST = "the result is there first"
+"""Reason given for a node that was chosen because its result arrives first."""
+
 FIRST_PIPELINE = "the whole pipeline is there first"
+"""Reason given for a node that was chosen because it lets the whole pipeline finish first."""
+
 IN_TIME = "the job waits longer for another shard: quicker nodes are left to shards that need them"
+"""Reason given for choosing a slower node for a shard that is off the job's critical path."""
+
 DECLINED = "it has declined this shard, or did not answer"
+"""Reason given for a node that was skipped because it declined or ignored an earlier offer."""
 
 
 @dataclass(frozen=True, slots=True)
 class RankedCandidate:
-    """A candidate as it stood when the shard was placed."""
+    """A candidate node's rating at the time a shard was placed, with the reason for the outcome."""
 
     node: NodeId
     arrives_ns: Duration | None
-    """From then to the result at the sink; None where it could not go."""
+    """Predicted time from the placement until the result reaches the sink.
+
+    It is None if the node could not take the shard.
+    """
     asked: bool
-    """Whether it sent a bid; else its beacon counted."""
+    """Whether the node sent a bid. If it did not, it was rated by its load beacon."""
     chosen: bool
     why: str
 
 
 def rank_candidates(auction: Auction, index: int) -> list[RankedCandidate]:
-    """All candidates for one lot, the chosen first, then by when the result would arrive."""
+    """Rank the candidates for lot `index`: the chosen node first, then by result arrival time."""
     for lot, ends, row in auction.rounds():
         if lot != index:
             continue
@@ -75,13 +85,16 @@ def _why_not(auction: Auction, index: int, row: int, ends: Longs, chosen: int | 
 def with_decline_reason(
     reasons: Mapping[NodeId, str], candidate: RankedCandidate
 ) -> RankedCandidate:
-    """The candidate with the reason that it gave when it declined the shard, or gave it back."""
+    """Replace the generic `DECLINED` reason with the node's own, if `reasons` has one.
+
+    `reasons` holds what each node reported when it declined the shard or handed it back.
+    """
     is_known = candidate.why == DECLINED and candidate.node in reasons
     return replace(candidate, why=reasons[candidate.node]) if is_known else candidate
 
 
 def _span(duration_ns: Duration) -> str:
-    """In a readable unit: a node that waits for the Sun is hours behind."""
+    """Format a duration in ms, s or min. A node that waits for sunlight can be hours behind."""
     units = ((10 * MINUTE, MINUTE, "min"), (10 * SECOND, SECOND, "s"))
     unit, name = next((u[1:] for u in units if duration_ns >= u[0]), (MILLISECOND, "ms"))
     return f"{duration_ns / unit:.0f} {name}"

@@ -1,4 +1,8 @@
-"""When a node publishes its load: as it changes, and again while it is not as others assume."""
+"""Decides when a node publishes its load in a beacon.
+
+A beacon is published when the load changes, and is repeated periodically for as long as the load
+differs from the idle load that other nodes assume by default.
+"""
 
 from __future__ import annotations
 
@@ -7,38 +11,50 @@ from protocols.record import Beacon
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 
 BEACON_PERIOD_NS = 10 * SECOND
+"""Interval at which a node repeats its load beacon while the load is unchanged."""
+
 BEACON_GAP_NS = 200 * MILLISECOND
-"""Between two beacons at least."""
+"""Minimum interval between two load beacons of a node."""
 
 BEACON_GAP_MAX_NS = 20 * SECOND
-"""That gap where computers are slow. Older beacons count no more (`BEACON_AGE_MAX_NS`)."""
+"""Upper limit to which the minimum beacon interval is stretched on a slow computer.
+
+It must stay below `BEACON_AGE_MAX_NS`, the age at which other nodes ignore a beacon.
+"""
 
 BEACON_TTL_NS = 30 * SECOND
-"""The same for all: a beacon that outlived the next would be spread again by nodes that missed
-that one."""
+"""Time to live of a load beacon in gossip.
+
+It is the same for every beacon. If an old beacon outlived a newer one, nodes that had missed the
+newer one would spread the old one again.
+"""
 
 
 class BeaconPublisher:
-    """Publishes nothing while the load is as the roster, or the node's own presence, has it."""
+    """Rate-limits a node's load beacons, and suppresses them while the node is idle.
+
+    No beacon is needed while the load equals the idle load in the roster or in the node's presence
+    statement, because other nodes assume that load by default.
+    """
 
     def __init__(self) -> None:
         self.publish_at: Instant | None = 0
-        """When the next beacon is due; None while others know the load."""
+        """Time at which the next beacon is due, or None while other nodes already know the load."""
         self._known: Beacon | None = None
         self._last: Beacon | None = None
         self._published_at: Instant = 0
 
     def set_known(self, beacon: Beacon | None) -> None:
-        """The load that others assume while this node publishes nothing."""
+        """Set the load that other nodes assume while this node publishes no beacons."""
         self._known = beacon
 
     def update(
         self, current: Beacon, now: Instant, gap_ns: Duration = BEACON_GAP_NS
     ) -> list[Effect]:
-        """Called after every event: publish when something changed, or it is time.
+        """Return an effect that publishes `current` if a beacon is due. Call after every event.
 
-        A change is published a gap after the last beacon, or with the period if that comes sooner.
-        A gap above the period is the period.
+        A changed load is published `gap_ns` after the last beacon, or with the next periodic beacon
+        if that is sooner. If `gap_ns` exceeds the period, the period is stretched to cover it.
         """
         if current == self._last == self._known:
             self.publish_at = None

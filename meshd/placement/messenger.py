@@ -1,4 +1,4 @@
-"""Job messages as payloads, each in a packet with a name of its own."""
+"""Wraps job protocol messages in packets, each with a unique packet id."""
 
 from __future__ import annotations
 
@@ -14,20 +14,29 @@ from protocols.priority import Priority
 from protocols.types import SECOND, Cid, Instant, NodeId
 
 JOB_PORT = "job"
+"""The mesh port to which job protocol messages are addressed."""
+
 MESSAGE_LIFETIME_NS = 30 * SECOND
+"""Time after which an undelivered job message is dropped."""
 
 PUSHED_MAX = 16
-"""Blobs of one shard, or of one job, that are sent to a node before it asks."""
+"""Maximum number of blobs per shard or job that are pushed to a node before it requests them."""
 
 ANSWER_GAP_NS = 6 * SECOND
-"""How long the same answer to the same node is not repeated."""
+"""Time for which an identical reply to the same node is suppressed."""
 
 ANSWERS_MAX = 4_096
-"""Answers remembered; the oldest are forgotten."""
+"""Maximum number of replies remembered to suppress duplicates. The oldest is evicted first."""
 
 
 class JobMessenger:
-    """Names and addresses the messages of one part of a node (`use` tells their packets apart)."""
+    """Builds the effects that send job messages for one component of a node.
+
+    Args:
+        me: This node's id.
+        use: A short tag that keeps this component's packet ids distinct from those of others.
+        pace: Factor by which timeouts are stretched when mission time runs faster than real time.
+    """
 
     def __init__(self, me: NodeId, use: str, pace: int = 1) -> None:
         self._lifetime_ns = MESSAGE_LIFETIME_NS * pace
@@ -38,17 +47,23 @@ class JobMessenger:
     def send(
         self, node: NodeId, message: JobMessage, now: Instant, haul_bytes: int | None = None
     ) -> PayloadOffered:
-        """`haul_bytes`: what the node will fetch from here because of this."""
+        """Return the effect that sends `message` to `node`.
+
+        `haul_bytes` announces how many bytes the recipient will fetch from this node as a result,
+        so that links can account for the transfer. A value of 0 only asks for the link load.
+        """
         return self._payload(node, JOB_PORT, protocols.JOB.encode(message), now, haul_bytes)
 
     def push(self, node: NodeId, cid: Cid, data: bytes, now: Instant) -> PayloadOffered:
-        """A small blob that the node will need for the next message it is sent."""
+        """Return the effect that pushes a small blob to a node that is about to need it."""
         chunk = protocols.BLOB.encode(Chunk(cid, 0, len(data), data))
         return self._payload(node, BLOB_PORT, chunk, now)
 
     def answer(self, node: NodeId, message: JobMessage, now: Instant) -> list[Effect]:
-        """Answer a message that its sender repeats: once while the answer may still be on its way.
-        A computer that is behind would be buried under one for each repetition.
+        """Reply to a retransmitted request, unless the same reply was sent within `ANSWER_GAP_NS`.
+
+        The earlier reply may still be in flight, and one reply per retransmission would swamp a
+        node that is already lagging.
         """
         answer = (node, message)
         if now < self._answered.get(answer, now - self._answer_gap_ns) + self._answer_gap_ns:

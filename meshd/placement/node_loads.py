@@ -1,8 +1,8 @@
-"""What every node can take on: the newest beacon of each, and the work sent there since.
+"""This node's view of every node's load: its latest beacon plus the work sent to it since.
 
-`LoadTable` answers which nodes are candidates for some work, the nearest first, and why others are
-none. It is asked for each placement, so what it finds out of a node is kept until something
-changes.
+`LoadTable` lists the candidate nodes for a kind of work, nearest first, and gives the reason why
+any other node is not a candidate. It is queried for every placement, so it caches its assessment of
+each node until something changes.
 """
 
 from __future__ import annotations
@@ -37,95 +37,129 @@ from protocols.record import Beacon
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 QUEUE_MAX = 64
-"""Shards a node takes on beyond its slots."""
+"""Maximum number of shards that a node queues in addition to those running in its slots."""
 
 NEAREST_MAX = 168
-"""Candidates for one shard: those within some eight hops of a grid. Farther work costs more links
-than it gains time."""
+"""Number of nearest nodes considered for a shard, about eight hops in a grid.
+
+Placing work farther away costs more link capacity than the time saved is worth.
+"""
 
 FARTHER_MAX = 3 * NEAREST_MAX
-"""As many where those are full, and others are not."""
+"""Number of nodes considered for a shard when the nearest are saturated or a link is congested."""
 
-FULL = 0.9
-LESS = 0.1
-"""So much of their slots is in use; and so much less of those that are farther away."""
+BUSY_UTILIZATION = 0.9
+"""Slot utilization of the nearest nodes above which more distant nodes are examined too."""
+
+UTILIZATION_GAP = 0.1
+"""Amount by which distant nodes' utilization must be below that of the nearest to consider them."""
 
 BEACON_AGE_MAX_NS = 25 * SECOND
-"""Two and a half beacons missed: such a node gets no new work; or, where its presence or a roster
-has its idle load, it is taken to be idle."""
+"""Age at which a load beacon is ignored as stale: two and a half beacon periods.
+
+The node then gets no new work, unless its presence or the roster gives an idle load for it, in
+which case it is assumed to be idle.
+"""
 
 BID_AGE_MAX_NS = 2 * SECOND
-"""A bid counts until a later beacon comes, and no longer than it takes one to come: slots held for
-others are never published."""
+"""Maximum time for which a node's bid overrides its load beacon.
+
+A newer beacon ends the override earlier. The limit is about the time a beacon takes to arrive. It
+is needed because bids include slots reserved for other coordinators, and no beacon is published
+when those reservations lapse.
+"""
 
 SUSPENDED_NS = 60 * SECOND
-"""A node whose idle load is known may have no reason to beacon: in the end it is tried again."""
+"""Time after which an unresponsive node with a known idle load is offered work again.
+
+Normally its next beacon ends the suspension, but an idle node may never send one.
+"""
 
 Assessment: TypeAlias = tuple[Candidate | str, Instant]
-"""A candidate, or the reason why a node is none, and until when that holds by itself."""
+"""A node's `Candidate`, or the reason why it is not one, and the time when that result expires."""
 
 NOT_ASSESSED: Assessment = ("", 0)
+"""An already expired assessment, used as the default for a node that is not in the cache."""
 
 
 @dataclass(slots=True)
 class NodeLoad:
+    """A node's latest load beacon and the shards sent to the node that the beacon does
+    not include.
+    """
+
     beacon: Beacon
     issued_at: Instant
     sent: dict[Hashable, tuple[Instant, Duration]] = field(default_factory=dict)
-    """When each shard that this node has sent arrives there, and its estimate: those that came
-    after the beacon was issued, and have not ended.
+    """The arrival time and estimated run time of each shard that was sent to the node from here.
+
+    Only unfinished shards that arrived after the beacon was issued are listed.
     """
 
 
 class SchedulerDelays(NamedTuple):
-    """A kind of work, and the delays from the scheduler to all nodes, and from the sink."""
+    """The inputs to assessing candidates: the kind of work and two tables of one-way delays.
+
+    `to` holds the delays from the coordinator to every node, and `back` those from the sink.
+    """
 
     kind: str
     to: Delays
     back: Delays
 
     def same(self, other: SchedulerDelays) -> bool:
-        """Whether these are the very tables of the other: a router makes new ones each second."""
+        """Return whether `other` has the same kind and the identical delay table objects.
+
+        Identity is enough because the router creates new tables every second.
+        """
         return self.kind == other.kind and self.to is other.to and self.back is other.back
 
 
 class LoadTable:
-    """The newest beacon of every node, or else the idle load of its presence or the roster."""
+    """Tracks the load of every node and lists the candidates for a shard.
+
+    A node's load is its latest beacon, corrected by its recent bid and by the work sent to it
+    since. Without a fresh beacon, the idle load from its presence or the roster is used.
+    """
 
     def __init__(self, me: NodeId, router: Router, own_kinds: tuple[str, ...] = ()) -> None:
         self._me = me
         self._router = router
         self._own_kinds = own_kinds
-        """What this node runs for itself, even where it takes no work from others."""
+        """The kinds of work that this node runs for its own jobs, even if it accepts no others."""
         self._roster = EMPTY_ROSTER
         self._idle: dict[NodeId, tuple[Beacon, Instant]] = {}
-        """The load of nodes while they send no beacon, and when that was published."""
+        """The load to assume for each node while it sends no beacons, and when it was published."""
         self._loads: dict[NodeId, NodeLoad] = {}
         self._bids: dict[NodeId, tuple[Instant, Bid]] = {}
-        """The last bid of each node, and when it was made."""
+        """The latest bid of each node, with the estimated time at which the node made it."""
         self._suspended: dict[NodeId, Instant] = {}
         self.reputation = Reputation()
 
         self._delays = SchedulerDelays("", NOWHERE, NOWHERE)
-        """Those last asked for. What follows was made with them."""
+        """The delay tables of the latest query. The caches below were computed from them."""
         self._nearest: list[NodeId] = []
         self._assessed: dict[NodeId, Assessment] = {}
         self._assessed_before: dict[NodeId, Assessment] = {}
-        """The same with the delays of the second before."""
+        """The assessments made with the previous delay tables, reused if only delays changed."""
         self._plan: ContactPlan | None = None
         self._looks_farther = (0, False)
-        """Whether nodes farther away have less to do, and when that was looked at."""
+        """The time at which distant nodes were last examined, and whether they were less busy."""
 
-    # --- what happens ---------------------------------------------------------------------------
+    # --- updates --------------------------------------------------------------------------------
 
     def load_roster(self, roster: Roster) -> None:
+        """Adopt the idle loads that the roster lists, and discard all cached assessments."""
         self._roster = roster
         self._idle |= roster.beacons
         self._assessed = {}
         self._assessed_before = {}
 
     def set_idle_beacon(self, author: NodeId, idle: Beacon | None, issued_at: Instant) -> None:
-        """A presence has its author's load for as long as that sends no beacon."""
+        """Record the idle load in a node's presence, which applies while it sends no beacons.
+
+        None removes the idle load, unless the roster lists one for the node.
+        """
         self._reassess(author)
         if idle is not None:
             self._idle[author] = (idle, issued_at)
@@ -133,6 +167,9 @@ class LoadTable:
             self._idle.pop(author, None)
 
     def on_beacon(self, author: NodeId, beacon: Beacon, issued_at: Instant) -> None:
+        """Record a node's load beacon, and lift its suspension if the beacon was issued
+        after it.
+        """
         self._reassess(author)
         load = self._loads.get(author)
         sent = load.sent.items() if load else ()
@@ -142,12 +179,13 @@ class LoadTable:
             del self._suspended[author]
 
     def on_bid(self, node: NodeId, bid: Bid, now: Instant) -> None:
+        """Record a node's bid, which describes its load more recently than its beacon does."""
         if bid.free_ns and (node in self._loads or node in self._idle):
             self._reassess(node)
             self._bids[node] = (now - self.trip_ns(node, now), bid)
 
     def on_sent(self, node: NodeId, shard: Hashable, estimate_ns: Duration, now: Instant) -> None:
-        """Count work sent to a node until its beacons do, or the work has ended."""
+        """Add a shard to a node's load until a beacon includes it or the shard ends."""
         self._reassess(node)
         if node not in self._loads and node in self._idle:
             self._loads[node] = NodeLoad(*self._idle[node])
@@ -155,31 +193,34 @@ class LoadTable:
             self._loads[node].sent[shard] = (now + self.trip_ns(node, now), estimate_ns)
 
     def on_ended(self, node: NodeId, shard: Hashable) -> None:
+        """Stop adding a shard that has ended to the node's load."""
         if node in self._loads and shard in self._loads[node].sent:
             del self._loads[node].sent[shard]
             self._reassess(node)
 
     def suspend(self, node: NodeId, now: Instant) -> None:
-        """Give this node nothing until it beacons again: it did not answer."""
+        """Stop placing work on a node that did not answer, until it publishes a new beacon."""
         self._reassess(node)
         self._suspended[node] = now
 
     def penalize(self, node: NodeId, now: Instant) -> None:
-        """Give this node nothing for a while: its result was outvoted."""
+        """Stop placing work on a node for a while because its result was outvoted in
+        verification.
+        """
         self._reassess(node)
         self.reputation.on_wrong(node, now)
 
     def exclude(self, node: NodeId) -> None:
-        """Give this node nothing: what it published of its load is void."""
+        """Discard everything known about a node's load, so that it gets no work."""
         self._bids.pop(node, None)
         self._reassess(node)
         self._loads.pop(node, None)
         self._idle.pop(node, None)
 
-    # --- what is known --------------------------------------------------------------------------
+    # --- queries --------------------------------------------------------------------------------
 
     def view(self, now: Instant) -> dict[NodeId, tuple[Beacon, Instant]]:
-        """Beacons young enough to place work by, or idle ones, with their instants of issue."""
+        """Return each node's fresh beacon, or else its idle load, with the time it was issued."""
         idle = self._idle
         young = {
             node: (load.beacon, load.issued_at)
@@ -189,24 +230,26 @@ class LoadTable:
         return {node: young.get(node) or idle[node] for node in sorted({**idle, **young})}
 
     def idle_beacon(self, node: NodeId) -> Beacon | None:
-        """The load of a node while it sends no beacon."""
+        """Return the load assumed for a node while it sends no beacons, or None if unknown."""
         entry = self._idle.get(node)
         return entry[0] if entry else None
 
     def trip_ns(self, node: NodeId, now: Instant) -> Duration:
-        """One way to a node; 0 where no way is known."""
+        """Return the one-way delay to a node, or 0 if no route is known."""
         trip_ns: Duration = self._router.delays_from(self._me, now).get(node, 0)
         return trip_ns
 
     def unslowed_ns(self, node: NodeId, wall_ns: Duration, now: Instant) -> Duration:
-        """What a run that took so long at a node, as fast as that is now, takes at speed 1."""
+        """Normalize a run time measured on `node` to speed 1, using the node's current speed."""
         beacon, _ = self._current(node, now)
         return wall_ns if beacon is None else round(wall_ns * beacon.speed)
 
     def delay_between(self, table: CandidateTable, now: Instant) -> DelayBetween:
-        """From the end of a part of a pipeline to its output at the next: the report to here and on
-        to that node, then the output asked for and sent. Links beyond our own are taken to be as
-        fast.
+        """Return a function that estimates the delay between pipeline stages on two candidates.
+
+        The delay has four parts: the first stage reports to this node, this node notifies the next
+        stage, that stage requests the output, and the output is transferred. Remote links are
+        assumed to be as fast as this node's own.
         """
         nodes = table.nodes
 
@@ -228,26 +271,34 @@ class LoadTable:
     def candidates(
         self, kind: str, sink: NodeId, now: Instant, count: int | None = None
     ) -> list[Candidate]:
-        """The nearest nodes that offer this kind of work and that routes reach: so many, or as many
-        as are worth a look.
+        """Return the reachable nodes that accept work of `kind`, nearest first.
 
-        The way back is taken as the way from the sink now: light takes either way equally long.
+        The delay from a node to the sink is taken to be the current delay from the sink to the
+        node, since light time is symmetric.
+
+        Args:
+            count: Maximum number of candidates. By default it is `NEAREST_MAX`, or `FARTHER_MAX` if
+                the nearest nodes are saturated or a link is congested.
         """
         self._set_delays(self._delays_for(kind, sink, now))
         return list(islice(self._able(now), count or self._count(now)))
 
     def accepts(self, node: NodeId, kind: str, sink: NodeId, now: Instant) -> bool:
-        """Whether a node may be given such work."""
+        """Return whether `node` may be given work of `kind` whose results go to `sink`."""
         return self.candidate(node, kind, sink, now) is not None
 
     def candidate(self, node: NodeId, kind: str, sink: NodeId, now: Instant) -> Candidate | None:
+        """Return `node` as a candidate for work of `kind`, or None if it may not get that work."""
         found = self.assess(node, self._delays_for(kind, sink, now), now)
         return None if isinstance(found, str) or node in self._router.suspects else found
 
     def voters(
         self, nodes: Sequence[NodeId], kind: str, sink: NodeId, now: Instant
     ) -> list[Candidate]:
-        """Those of these nodes that have room for a copy of a shard, whatever their reputation."""
+        """Return those of `nodes` that have room to run a verification copy of a shard.
+
+        Reputation is ignored, because other nodes must confirm the result anyway.
+        """
         delays = self._delays_for(kind, sink, now)
         suspects = self._router.suspects
         found = (
@@ -262,7 +313,7 @@ class LoadTable:
         )
 
     def _set_delays(self, delays: SchedulerDelays) -> None:
-        """Go by these tables. What lasts is taken over from those of the second before."""
+        """Switch to new delay tables, keeping the previous assessments if they can be reused."""
         if delays.to is not self._delays.to:
             self._nearest = delays.to.nearest()
         if not delays.same(self._delays):
@@ -270,11 +321,13 @@ class LoadTable:
             if not is_same_kind:
                 self._looks_farther = (0, False)
             lasts = is_same_kind and self._router.plan is self._plan
-            self._delays, self._plan = delays, self._router.plan
-            self._assessed, self._assessed_before = {}, self._assessed if lasts else {}
+            self._delays = delays
+            self._plan = self._router.plan
+            self._assessed_before = self._assessed if lasts else {}
+            self._assessed = {}
 
     def _able(self, now: Instant) -> Iterator[Candidate]:
-        """Candidates, the nearest first."""
+        """Yield all nodes that can be given work, nearest first."""
         assessed = self._assessed
         suspects = self._router.suspects
         trusts = self.reputation.trusts
@@ -286,7 +339,9 @@ class LoadTable:
                 yield candidate
 
     def _assess(self, node: NodeId, now: Instant) -> Candidate | str:
-        """Assess a node, and keep that. Mostly nothing has changed but the delays."""
+        """Assess a node and cache the result. If only the delays have changed, update
+        just those.
+        """
         delays = self._delays
         candidate, until = self._assessed_before.get(node, NOT_ASSESSED)
         to_ns = delays.to.get(node)
@@ -302,9 +357,10 @@ class LoadTable:
     def assess(
         self, node: NodeId, delays: SchedulerDelays, now: Instant, *, checked: bool = False
     ) -> Candidate | str:
-        """A node as a candidate, or the reason why it is none. It changes nothing.
+        """Return a node's `Candidate`, or a human-readable reason why it cannot be given work.
 
-        `checked`: other nodes must confirm its result, so its reputation does not count.
+        This method has no side effects. Pass `checked=True` to ignore the node's reputation when
+        other nodes will verify its result.
         """
         to_ns = delays.to.get(node)
         back_ns = delays.back.get(node)
@@ -346,31 +402,35 @@ class LoadTable:
         )
 
     def _count(self, now: Instant) -> int:
-        """How many of the nearest candidates are worth a look. Where a link is crowded, farther
-        ones are behind other links; and around a node where much work comes in all are busy, while
-        those behind them are not.
+        """Return how many of the nearest candidates to consider.
+
+        The search widens in two cases. If a local link is congested, distant nodes may be reachable
+        over other links. If this node is a hot spot, its neighbours are all busy while more distant
+        nodes are not.
         """
         if self._router.link_load.longest_ns(now) > CROWDED_NS:
             return FARTHER_MAX
         if now - self._looks_farther[0] >= SECOND:
             is_worth_it = False
-            if (busy := _utilization(list(islice(self._able(now), NEAREST_MAX)))) > FULL:
+            if (
+                busy := _utilization(list(islice(self._able(now), NEAREST_MAX)))
+            ) > BUSY_UTILIZATION:
                 far = list(islice(self._able(now), NEAREST_MAX, FARTHER_MAX))
-                is_worth_it = bool(far) and _utilization(far) < busy - LESS
+                is_worth_it = bool(far) and _utilization(far) < busy - UTILIZATION_GAP
             self._looks_farther = (now, is_worth_it)
         return FARTHER_MAX if self._looks_farther[1] else NEAREST_MAX
 
     # --- one node -------------------------------------------------------------------------------
 
     def _reassess(self, node: NodeId) -> None:
-        """Its load has changed, or may have."""
+        """Invalidate the cached assessment of a node whose load may have changed."""
         self._assessed.pop(node, None)
         self._assessed_before.pop(node, None)
 
     def _holds_until(self, candidate: Candidate | str, now: Instant) -> Instant:
-        """When an assessment may change although no message comes; at once if it always may."""
+        """Return when an assessment expires if no message arrives; `now` if it cannot be cached."""
         if isinstance(candidate, str):
-            return LAST  # or until the tables change
+            return LAST  # new delay tables also invalidate it
         if candidate.power is not None and candidate.power.begins_at > now:
             return now
         node = candidate.node
@@ -385,8 +445,10 @@ class LoadTable:
         return min(end for end in ends if end >= now)
 
     def _current(self, node: NodeId, now: Instant) -> tuple[Beacon | None, Instant]:
-        """The newest load that a node has published, if young enough to place work by, or its idle
-        load; with its instant of issue.
+        """Return the best known load of a node and the time at which the node reported it.
+
+        This is its fresh beacon or else its idle load, updated by a more recent bid. The load is
+        None if neither is known.
         """
         load = self._loads.get(node)
         entry = self._bids.get(node)
@@ -407,8 +469,10 @@ class LoadTable:
         return node not in self._idle or now - since < SUSPENDED_NS
 
     def _sent_since(self, since: Instant, node: NodeId, now: Instant) -> list[Duration]:
-        """Estimates of the work that came there later than its load was published. Where the idle
-        load is known, that may never be followed by a beacon.
+        """Return the estimated run times of the shards that reached `node` after `since`.
+
+        If the node has a known idle load it may never send another beacon, so these shards stop
+        counting after `BEACON_AGE_MAX_NS`.
         """
         load = self._loads.get(node)
         if load is None or not load.sent:
@@ -424,10 +488,10 @@ def _utilization(candidates: Sequence[Candidate]) -> float:
 
 
 def _with_bid(beacon: Beacon, bid: Bid) -> Beacon:
-    """A beacon with what its author has bid since."""
+    """Return a copy of a node's beacon, updated with the load shown by its more recent bid."""
     idle = bid.free_ns.count(0)
     running = beacon.slots - idle
-    if idle == BID_SLOTS_MAX:  # there may be more
+    if idle == BID_SLOTS_MAX:  # the bid's list is truncated, so more slots may be idle
         running = min(beacon.running, running)
     return Beacon(
         slots=beacon.slots,

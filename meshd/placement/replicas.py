@@ -1,4 +1,4 @@
-"""Which nodes should keep a job's record, by what the plan says of the time that it may take."""
+"""Chooses the nodes that replicate a job's state (its guardians), using the contact plan."""
 
 from __future__ import annotations
 
@@ -10,14 +10,16 @@ from meshd.placement.node_loads import LoadTable
 from meshd.routing.router import Router
 from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
 
-LOOKS = 4
-"""Instants, from now to the end of the job, at which a replica should be in reach."""
+REACHABILITY_SAMPLES = 4
+"""Number of evenly spaced times, from now to the job's deadline, when a replica must be
+reachable.
+"""
 
 AHEAD_MAX_NS = 20 * MINUTE
-"""No plan is sure to go further."""
+"""Limit on how far ahead reachability is checked, since the contact plan may end after it."""
 
 GAP_NS = SECOND
-"""A node that is never further than this is as good as a neighbour."""
+"""Granularity for comparing worst-case delays: any node always within it ranks like a neighbour."""
 
 
 def choose_replicas(
@@ -28,17 +30,26 @@ def choose_replicas(
     ends_at: Instant,
     now: Instant,
 ) -> list[NodeId]:
-    """Nodes that take work of others, the best first.
+    """Return the nodes that could replicate a job's state, best first.
 
-    Those in reach all the time go before those with gaps, satellites before ground stations, then
-    one of each plane, then the nearest. A ground station depends on the satellite above it: with
-    that it would be lost too, until another one passes.
+    Only nodes that accept remote work and stay reachable qualify. They are ranked by these
+    criteria, in order:
+
+    1. Continuously connected nodes come before nodes with gaps in their connectivity.
+    2. Satellites come before ground stations. A ground station depends on the satellite above it,
+       and losing that satellite cuts it off until the next one passes.
+    3. Orbital planes with fewer replicas come first.
+    4. Nearer nodes come first.
+
+    Args:
+        taken: Nodes that already hold a replica. They and `me` are not returned.
+        ends_at: The job's deadline.
     """
     last = min(ends_at, now + AHEAD_MAX_NS)
     delays = router.delays_from(me, now)
     later = [
-        router.peek_delays_from(me, now + step * (last - now) // (LOOKS - 1))
-        for step in range(1, LOOKS)
+        router.peek_delays_from(me, now + step * (last - now) // (REACHABILITY_SAMPLES - 1))
+        for step in range(1, REACHABILITY_SAMPLES)
     ]
     ranked: list[tuple[Duration, bool, Duration, NodeId]] = []
     for node, (beacon, _) in loads.view(now).items():

@@ -1,26 +1,34 @@
-"""Nodes whose results were outvoted. They get no work for a while, four times as long each time."""
+"""Penalties for nodes whose results were outvoted during verification.
+
+Such a node gets no work for a while. The penalty backs off exponentially, by a factor of four for
+each further wrong result.
+"""
 
 from __future__ import annotations
 
 from protocols.types import MINUTE, Duration, Instant, NodeId
 
 PENALTY_NS: Duration = MINUTE
-"""After the first wrong result."""
+"""Time for which a node gets no work after its first wrong result."""
 
 WRONG_MAX = 8
-"""Beyond so many wrong results the penalty grows no more."""
+"""Number of wrong results at which a node's penalty stops growing."""
 
 NODES_MAX = 65_536
+"""Maximum number of nodes whose wrong results are remembered. The oldest entry is evicted."""
 
 
 class Reputation:
-    """Counts wrong results by node. A single one may be a bit that radiation flipped."""
+    """Counts each node's wrong results and decides when the node may get work again.
+
+    The first penalty is short, because a single wrong result may be a bit flip from radiation.
+    """
 
     def __init__(self) -> None:
         self._wrong: dict[NodeId, tuple[int, Instant]] = {}
 
     def on_wrong(self, node: NodeId, now: Instant) -> None:
-        """The node was outvoted."""
+        """Record that a result of `node` was outvoted, and start its penalty."""
         count = min(self.count(node) + 1, WRONG_MAX)
         self._wrong.pop(node, None)
         self._wrong[node] = (count, now)
@@ -28,15 +36,19 @@ class Reputation:
             del self._wrong[next(iter(self._wrong))]
 
     def count(self, node: NodeId) -> int:
-        """How often it was wrong, as far as that is remembered."""
+        """Return the number of wrong results remembered for `node`, up to `WRONG_MAX`."""
         return self._wrong[node][0] if node in self._wrong else 0
 
     def distrusted(self, now: Instant) -> list[NodeId]:
-        """Those that get no work now, the least often wrong first."""
+        """Return the nodes that are serving a penalty, those with the fewest wrong
+        results first.
+        """
         return sorted((node for node in self._wrong if not self.trusts(node, now)), key=self.count)
 
     def trusts(self, node: NodeId, now: Instant) -> bool:
-        """Whether it may be given work again."""
+        """Return whether `node` may be given work: it has no penalty, or the penalty has
+        expired.
+        """
         if node not in self._wrong:
             return True
         count, last = self._wrong[node]

@@ -1,4 +1,4 @@
-"""What placement is asked for: shards of a job that need a node each, and the work they are."""
+"""The inputs to placement: a `PlacementRequest` for some shards, and a `Lot` for each shard."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from protocols.jobspec import JobSpec, ShardSpec, StageSpec
 from protocols.types import Duration, JobId, NodeId
 
 USUAL = ShardSpec()
-"""A shard without inputs of its own, as heavy as the job says."""
+"""The default shard description: no input of its own, and exactly the job's estimated run time."""
 
 
 @dataclass(frozen=True, slots=True)
 class PlacementRequest:
-    """Shards of one job that run the same work, and need a node each."""
+    """A request to find a node for each of some shards of one job that run the same work."""
 
     job: JobId
     spec: JobSpec
@@ -22,35 +22,39 @@ class PlacementRequest:
     shards: tuple[int, ...]
     sink: NodeId
     declined: dict[int, tuple[NodeId, ...]] = field(default_factory=dict)
-    """By shard, nodes that are not to be asked again yet."""
+    """The nodes that declined each shard and must not be offered it again yet."""
     busy_nodes: tuple[NodeId, ...] = ()
-    """Nodes that have had other shards of a job that is to be spread."""
+    """Nodes that already got other shards of the job. The `spread` constraint uses this."""
     own: dict[int, ShardSpec] = field(default_factory=dict)
-    """By shard, its inputs and weight; `USUAL` where there is no entry."""
+    """The input and weight of each shard. A shard without an entry uses `USUAL`."""
     gangs: dict[int, int] = field(default_factory=dict)
-    """By shard, the first one of its pipeline. These run different work, one after the other."""
+    """Maps each shard in a pipeline to the first shard of that pipeline, which identifies it.
+
+    Unlike other shards of a request, those of a pipeline run different work, in sequence.
+    """
 
     @property
     def heaviest(self) -> ShardSpec:
-        """The shard that takes longest."""
+        """The description of the requested shard with the longest estimated run time."""
         return max((self.own.get(shard, USUAL) for shard in self.shards), key=lambda s: s.weight)
 
     @property
     def claimed_ns(self) -> Duration:
-        """How long the heaviest shard takes, by what the job says."""
+        """The submitter's estimate of the longest requested shard's run time at speed 1."""
         return claimed_ns(self.work, self.heaviest)
 
 
 @dataclass(frozen=True, slots=True)
 class Lot:
-    """The work of one shard, as an auction offers it."""
+    """One shard as an item in an auction: its run time, its data sizes and the nodes to avoid."""
 
     work_ns: Duration
+    """The shard's expected run time at speed 1."""
     refused: tuple[NodeId, ...] = ()
-    """Nodes that are not to have it."""
+    """Nodes that must not be assigned this shard."""
     size_bytes: int = 0
-    """Inputs, to be fetched from this node."""
+    """Total size of the model, files and input that the chosen node must fetch from this node."""
     gang: int | None = None
-    """The pipeline that it is part of, behind the lot before it."""
+    """Identifies the shard's pipeline, or is None. The lots of a pipeline are listed in order."""
     output_bytes: int = 0
-    """What the next part of the pipeline fetches from it."""
+    """Expected size of the shard's output, which the next stage of its pipeline must fetch."""

@@ -1,7 +1,8 @@
-"""The slots of a node: what they run, in which order waiting work begins, and when they are free.
+"""The local scheduler of a node's slots, each of which runs one shard at a time.
 
-`SlotSchedule` answers the probes of schedulers, decides what starts, and picks the work that an
-idle node may have. Work is named by keys of the caller's.
+`SlotSchedule` decides which waiting task starts next, predicts when slots will be free in order to
+answer probes, and picks tasks for idle nodes to steal. The caller identifies tasks by keys of its
+own choice.
 """
 
 from __future__ import annotations
@@ -20,46 +21,61 @@ from protocols.types import MINUTE, Duration, Instant
 Key = TypeVar("Key", bound=Hashable)
 
 HOLDS_MAX = 1_024
-"""Slots held for schedulers that have probed; beyond it the bid is "holds-full"."""
+"""Maximum number of slot reservations for probes. Further probes are declined as "holds-full"."""
 
-DOUBT = 2
-"""Work is given away if it gains one part in so many of its run: estimates may be wrong, and a
-slower node makes more of that.
+STEAL_GAIN_DIVISOR = 2
+"""A task is given to an idle node only if that saves more than its run time there divided by this.
+
+The margin allows for wrong estimates, whose error is magnified on a slower node.
 """
 
 LEAD = 4
-"""In order of arrival jobs are done sooner on average; beyond so many turns owners share alike."""
+"""Number of task starts by which one tenant may get ahead of another that is waiting.
+
+Within this lead, tasks start in FIFO order, which finishes jobs sooner on average. Beyond it,
+tenants take turns.
+"""
 
 KEPT_RUNS = 4
+"""Time for which a slot stays reserved for a late pipeline stage, in multiples of its run time."""
+
 KEPT_MAX_NS = MINUTE
-"""How long a slot is kept at most for a part of a pipeline that is late."""
+"""Maximum time for which a slot stays reserved for a pipeline stage whose inputs are late."""
 
 
 @dataclass(slots=True)
 class SlotTask:
-    """Work taken on: it waits for its inputs, then for a slot, and runs."""
+    """A shard that this node has accepted. It waits for its inputs, then for a slot, then runs."""
 
     tenant: Hashable
-    """The scheduler it is for: those with work of one priority here share the slots evenly."""
+    """The coordinator that offered the task. At equal priority, tenants share the slots evenly."""
     priority: int
     work_ns: Duration
     taken_at: Instant = 0
     ready: bool = False
     fed_ns: Duration = 0
-    """How long its inputs took to come: as long as they would take to another node."""
+    """Time that the task's inputs took to arrive, used as the cost of moving it to another node."""
     begun_at: Instant = 0
     offered_away: bool = False
-    """An idle node is to have it, if its scheduler agrees."""
+    """Whether the task has been proposed for an idle node, subject to its coordinator's
+    approval.
+    """
     begins_at: Instant | None = None
-    """Of a part of a pipeline: when its inputs are expected. A slot is kept for it from then on,
-    for `KEPT_RUNS` times its run, and `KEPT_MAX_NS` at most."""
+    """Time at which a pipeline stage expects its inputs, or None if the task is not in a pipeline.
+
+    A slot is reserved from that time for `KEPT_RUNS` times the task's run time, but no longer than
+    `KEPT_MAX_NS`.
+    """
     is_first: bool = False
-    """Of its pipeline, which so has not begun."""
+    """Whether the task is the first stage of its pipeline, so that the pipeline has not started."""
 
 
 class SlotSchedule(Generic[Key]):
-    """Starts what is ready: the highest priority, then parts of pipelines, then the tenant with the
-    fewest slots, then the oldest, unless its tenant has had `LEAD` more turns than one that waits.
+    """Queues a node's tasks and decides which of them start in its slots.
+
+    Among the tasks whose inputs are ready, the highest priority starts first. Ties go to pipeline
+    stages, then to the tenant with the fewest running tasks, then to the oldest task, unless its
+    tenant is more than `LEAD` starts ahead of another waiting tenant.
     """
 
     def __init__(self, slots: int, speed: float = 1.0, revision: int = REVISION) -> None:
@@ -69,13 +85,13 @@ class SlotSchedule(Generic[Key]):
         self._running: dict[Key, SlotTask] = {}
         self._waiting: dict[Key, SlotTask] = {}
         self._holds: dict[tuple[Hashable, int], tuple[Instant, int, Duration]] = {}
-        """By scheduler and probe: until when, of what priority, how much work."""
+        """Slot reservations by (tenant, probe id), each as (expiry, priority, run time)."""
         self._turns: dict[Hashable, int] = {}
-        """How often work of each tenant has begun, while there was any to wait."""
+        """Number of tasks started for each tenant since the queue was last empty."""
         self.changes = 0
-        """How often work has come, begun or gone."""
+        """A counter that increases whenever a task is added, started or removed."""
         self.look_at: Instant | None = None
-        """When a slot is kept no more that other work waits for."""
+        """Time to call `start` again because a blocking pipeline reservation expires, or None."""
 
     @property
     def running(self) -> int:
@@ -86,17 +102,18 @@ class SlotSchedule(Generic[Key]):
         return len(self._waiting)
 
     def view(self) -> tuple[Mapping[Key, SlotTask], Mapping[Key, SlotTask]]:
-        """The tasks that run, and those that wait."""
+        """Return the running tasks and the waiting tasks, each as a mapping by key."""
         return self._running, self._waiting
 
     @property
     def holds(self) -> int:
+        """The number of slot reservations made for probes."""
         return len(self._holds)
 
-    # --- what happens ---------------------------------------------------------------------------
+    # --- adding and removing tasks --------------------------------------------------------------
 
     def add(self, key: Key, task: SlotTask) -> None:
-        """Work is accepted. A slot held for its scheduler becomes this one."""
+        """Queue an accepted task, which replaces one of its tenant's slot reservations if any."""
         self._admit(task.tenant)
         self._waiting[key] = task
         self.changes += 1
@@ -105,28 +122,31 @@ class SlotSchedule(Generic[Key]):
             del self._holds[held]
 
     def _admit(self, tenant: Hashable) -> None:
-        """A tenant that comes, or comes back, counts as having had as many turns as any other."""
+        """Give a new or returning tenant the highest start count, so that idling earns no
+        credit.
+        """
         tasks = chain(self._waiting.values(), self._running.values())
         if all(task.tenant != tenant for task in tasks):
             self._turns[tenant] = max(self._turns.values(), default=0)
 
     def ready(self, key: Key, now: Instant) -> None:
-        """All that the work needs is here."""
+        """Mark a waiting task as ready to start because all its inputs have arrived."""
         task = self._waiting.get(key)
         if task is not None:
-            task.ready, task.fed_ns = True, now - task.taken_at
+            task.ready = True
+            task.fed_ns = now - task.taken_at
 
     def expect(self, key: Key, begins_at: Instant) -> None:
-        """The inputs of a part of a pipeline are expected at another time."""
+        """Update the time at which a waiting pipeline stage expects its inputs."""
         if key in self._waiting:
             self._waiting[key].begins_at = begins_at
 
     def mark_first(self, key: Key) -> None:
-        """It begins a pipeline: parts of those that came before it go first."""
+        """Mark a task as the first stage of a pipeline, so that earlier pipelines go before it."""
         self._waiting[key].is_first = self._revision >= 2
 
     def end(self, key: Key) -> None:
-        """The work has run, or is not wanted any more."""
+        """Remove a task that has finished or is no longer wanted, and free its slot."""
         self.changes += 1
         if self._running.pop(key, None) is None:
             self._waiting.pop(key, None)
@@ -134,17 +154,19 @@ class SlotSchedule(Generic[Key]):
             self._turns.clear()
 
     def rename(self, key: Key, new: Key, tenant: Hashable) -> None:
-        """The same work, for another scheduler."""
+        """Give a task a new key and tenant after another coordinator has taken over its job."""
         self._admit(tenant)
         for tasks in (self._running, self._waiting):
             if key in tasks:
                 tasks[new] = replace(tasks.pop(key), tenant=tenant)
 
-    # --- what begins ----------------------------------------------------------------------------
+    # --- starting tasks -------------------------------------------------------------------------
 
     def start(self, now: Instant, affords: Callable[[Key], bool] = lambda _: True) -> Iterator[Key]:
-        """What begins now, while there are slots, and power for it: work that there is too little
-        power for lets other work go first.
+        """Start ready tasks while slots are free, and yield the key of each.
+
+        `affords` returns whether the node has enough power for a task. A task that it rejects stays
+        queued and does not block the tasks behind it.
         """
         self.look_at = None
         if len(self._running) >= self.slots:
@@ -171,7 +193,7 @@ class SlotSchedule(Generic[Key]):
             ):
                 break
         else:
-            return ready[0]  # all rank alike, as in a bundle
+            return ready[0]  # fast path: all tasks rank equally, as in a batch of shards
         busy = Counter(task.tenant for task in self._running.values())
         tenants = (self._waiting[key].tenant for key in ready)
         turns = {tenant: self._turns.get(tenant, 0) for tenant in tenants}
@@ -191,9 +213,10 @@ class SlotSchedule(Generic[Key]):
         return min(ready, key=rank)
 
     def _blocks_pipeline(self, task: SlotTask, now: Instant) -> bool:
-        """Whether work would still run when a part of a pipeline gets its inputs, and no slot be
-        left then; after `KEPT_MAX_NS` only parts that came before it count. Pipelines that have
-        begun do not wait for each other: two of them could do so in a ring.
+        """Return whether starting `task` now would leave no slot for an upcoming pipeline stage.
+
+        Once the task has waited for `KEPT_MAX_NS`, only stages that were queued before it can block
+        it. Pipelines that have started never wait for each other, because that could deadlock.
         """
         if task.begins_at is not None and not task.is_first:
             return False
@@ -219,7 +242,7 @@ class SlotSchedule(Generic[Key]):
         return True
 
     def _lapses_at(self, part: SlotTask) -> Instant:
-        """When its slot is kept no more."""
+        """Return the time at which the slot reservation of a pipeline stage expires."""
         runs = KEPT_RUNS if self._revision >= 2 else 1
         return (part.begins_at or 0) + min(runs * part.work_ns, KEPT_MAX_NS)
 
@@ -228,15 +251,20 @@ class SlotSchedule(Generic[Key]):
     def hold(
         self, tenant: Hashable, ask: int, priority: int, work_ns: Duration, until: Instant
     ) -> bool:
-        """Keep a slot for a scheduler until it offers work or the time is over; False: too many."""
+        """Reserve a slot for probe `ask` until the tenant offers a task or `until` is reached.
+
+        Return False, and reserve nothing, if there are already `HOLDS_MAX` reservations.
+        """
         if len(self._holds) >= HOLDS_MAX:
             return False
         self._holds[tenant, ask] = (until, priority, work_ns)
         return True
 
     def free_ns(self, now: Instant, priority: int = 0) -> list[Duration]:
-        """When slots are free for more work of a priority, from now on, soonest first; at most
-        `BID_SLOTS_MAX`.
+        """Return the time until each slot is free for a new task of `priority`, soonest first.
+
+        Running tasks count, as do waiting tasks and reservations of at least that priority. At most
+        `BID_SLOTS_MAX` slots are listed.
         """
         times = self._busy(now)
         if not times:
@@ -257,8 +285,17 @@ class SlotSchedule(Generic[Key]):
         now: Instant,
         able: Callable[[Key], bool] = lambda _: True,
     ) -> Key | None:
-        """The waiting work that would gain most, and enough, on an idle slot of such a speed that
-        is able to do it, and could begin after `away_ns`. It is named once, and stays until `end`.
+        """Pick the waiting task that gains most by moving to an idle node, for work stealing.
+
+        A task is picked at most once, and stays queued here until `end` is called for it.
+
+        Args:
+            speed: The idle node's speed.
+            away_ns: Time until the idle node could start, without the transfer of the inputs.
+            able: Returns whether the idle node can run a task.
+
+        Returns:
+            The task's key, or None if no task would gain enough.
         """
         best = None
         most_ns = 0
@@ -269,9 +306,9 @@ class SlotSchedule(Generic[Key]):
             run_there_ns = int(task.work_ns / speed)
             moving_ns = away_ns + task.fed_ns
             gain_ns = ends_ns - moving_ns - run_there_ns
-            if not task.ready or task.offered_away:  # inputs on their way would have to come twice
+            if not task.ready or task.offered_away:  # inputs in flight would be transferred twice
                 continue
-            if gain_ns <= max(most_ns, moving_ns // 2, run_there_ns // DOUBT):
+            if gain_ns <= max(most_ns, moving_ns // 2, run_there_ns // STEAL_GAIN_DIVISOR):
                 continue
             if able(key):
                 best = key
@@ -281,7 +318,10 @@ class SlotSchedule(Generic[Key]):
         return best
 
     def _busy(self, now: Instant) -> list[Duration]:
-        """A heap of when each slot has done what it runs; at most `BID_SLOTS_MAX` idle ones."""
+        """Return a heap of the time until each slot finishes its running task.
+
+        Idle slots appear as 0, and at most `BID_SLOTS_MAX` of them are included.
+        """
         times = [0] * min(max(0, self.slots - len(self._running)), BID_SLOTS_MAX)
         for task in self._running.values():
             times.append(left_ns(int(task.work_ns / self.speed), now - task.begun_at))
@@ -290,9 +330,10 @@ class SlotSchedule(Generic[Key]):
 
 
 def left_ns(expected_ns: Duration, done_ns: Duration) -> Duration:
-    """How much longer a run will take that was expected to take so long, and has run so long.
+    """Estimate the remaining time of a run that should take `expected_ns` and has run `done_ns`.
 
-    At least half of the two together: a scheduler that asks many nodes believes the one that says
-    it is free soonest, and that one is most often wrong.
+    The estimate is pessimistic: never less than the mean of the two arguments. This offsets the
+    winner's curse. A coordinator picks the earliest of many bids, which is the one most likely to
+    be too optimistic.
     """
     return max(expected_ns - done_ns, (expected_ns + done_ns) // 2)

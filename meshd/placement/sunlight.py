@@ -1,4 +1,4 @@
-"""When the Sun shines on a node, by its orbit in the plan; and the power that it lives on."""
+"""Looks up a node's sunlight in the contact plan, and creates the node's power supply."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from protocols.types import NodeId
 def sunlight_at_node(
     router: Router, node: NodeId, shadow: Shadow = "cylinder"
 ) -> SunlightProfile | None:
-    """When it is light at a node; None for a node without an orbit."""
+    """Return the node's sunlight profile, or None if the contact plan has no position for it."""
     plan = router.plan
     site = router.site(node)
     if plan is None or site is None or plan.trajectory is None:
@@ -22,7 +22,11 @@ def sunlight_at_node(
 
 
 def supply_of(craft: Spacecraft | None, slots: int, me: NodeId, router: Router) -> PowerSupply:
-    """The power supply of a node of this craft."""
+    """Create the power supply of node `me`: solar for a spacecraft, or mains if `craft` is None.
+
+    While the node has no orbit, a solar supply uses the spacecraft's lamp schedule, or constant
+    sunlight if it has none.
+    """
     if craft is None:
         return Mains()
     lamp: SunlightProfile | SimulatedSun = ALWAYS_SUNLIT

@@ -1,4 +1,4 @@
-"""How large the inputs of shards are, and how busy the links that they leave this node by."""
+"""The cost of transferring shard inputs: their sizes and the backlog of the outgoing links."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ from meshd.routing.router import Router
 from protocols.types import Cid, Instant, NodeId
 
 SIZES_MAX = 65_536
-"""Blobs whose sizes are remembered; the oldest are forgotten, and count nothing."""
+"""Maximum number of blob sizes remembered. The oldest is evicted, and then counts as size 0."""
 
 
 class TransferCosts:
-    """Inputs are fetched from this node, and a link carries one after the other. Links beyond those
-    of this node are known from the bids of probed nodes.
+    """Estimates how long it takes to send a shard's inputs from this node to each candidate.
+
+    Each link sends its transfers one after another. This class covers only the first hop. The
+    backlog of remote links is learned from the bids of probed nodes.
     """
 
     def __init__(self, me: NodeId, router: Router) -> None:
@@ -26,10 +28,10 @@ class TransferCosts:
         self._sizes: dict[Cid, int] = {}
         self._delays = NOWHERE
         self._first_hops: dict[NodeId, NodeId | None] = {}
-        """By node, the neighbour on the way there, for as long as these delays hold."""
+        """Cache of the next hop towards each node, valid until the router's delay table changes."""
 
     def set_size(self, cid: Cid, size_bytes: int) -> None:
-        """A blob has come here, and is so large."""
+        """Record the size of a blob that is stored on this node. A size of 0 is ignored."""
         if size_bytes:
             self._sizes.pop(cid, None)
             self._sizes[cid] = size_bytes
@@ -37,11 +39,11 @@ class TransferCosts:
                 del self._sizes[next(iter(self._sizes))]
 
     def size_bytes(self, cids: Iterable[Cid | None]) -> int:
-        """Of all these blobs, as far as their sizes are known."""
+        """Return the total size of the given blobs. None and unknown blobs count as 0."""
         return sum(self._sizes.get(cid, 0) for cid in cids if cid is not None)
 
     def with_link_costs(self, table: CandidateTable, now: Instant) -> CandidateTable:
-        """The same candidates, with the links that their inputs leave by."""
+        """Return the table with each candidate's outgoing link and its backlog and rate added."""
         first_hops = self._current_first_hops(now)
         for node in table.nodes:
             if node not in first_hops:
@@ -53,7 +55,7 @@ class TransferCosts:
         load = self._router.link_load
         queues = [load.queue_ns(link, now) for link in links]
         byte_times = [load.byte_time_ns(link, now) for link in links]
-        # The last entry is that of nodes without a link: their number is -1.
+        # Nodes that need no link have index -1, which selects the appended zero.
         return table._replace(
             over=over,
             queue_ns=np.array([*queues, 0], np.int64)[over],
@@ -62,7 +64,7 @@ class TransferCosts:
 
     def _current_first_hops(self, now: Instant) -> dict[NodeId, NodeId | None]:
         delays = self._router.delays_from(self._me, now)
-        if delays is not self._delays:  # a router makes new ones each second
+        if delays is not self._delays:  # the router creates a new table every second
             self._delays = delays
             self._first_hops = {}
         return self._first_hops

@@ -1,5 +1,6 @@
-"""What a satellite can afford to compute: sunlight, battery and radiator.
+"""The power and thermal budget of a satellite: sunlight, battery and radiator.
 
-Start with `supply.py`: what a node asks before it runs a shard. `solar_supply.py` answers for a
-satellite, by the `energy_model.py` of its `spacecraft.py` and the plan's `sunlight.py`.
+Start with `supply.py`, the interface that a node consults before it runs a shard. `solar_supply.py`
+implements it for a satellite. It uses the physics in `energy_model.py`, the hardware parameters in
+`spacecraft.py` and the eclipse times from `sunlight.py`.
 """

@@ -1,7 +1,8 @@
-"""Charge and temperature of a spacecraft over time, solved exactly between switches.
+"""The battery charge and temperature of a spacecraft over time.
 
-`simulate` steps from one change of load or sunlight to the next; `worst_case` looks ahead for the
-lowest charge and the highest temperature that some loads lead to.
+Load and sunlight are piecewise constant, so each interval is solved in closed form. `simulate`
+steps from one change of load or sunlight to the next. `worst_case` forecasts the lowest charge and
+the highest temperature that a set of loads will cause.
 """
 
 from __future__ import annotations
@@ -17,15 +18,15 @@ from meshd.power.sunlight import Sunlight
 from protocols.types import SECOND, Instant
 
 HALVINGS = 48
-"""The way to its balance halved so often gives a temperature to a millionth of a kelvin."""
+"""Number of bisection steps in `temperature_after`, enough for a millionth of a kelvin."""
 
 STEPS_MAX = 1_024
-"""Changes of load and sunlight that `worst_case` looks ahead."""
+"""Maximum number of changes of load or sunlight that `worst_case` simulates."""
 
 
 @dataclass(frozen=True, slots=True)
 class PowerState:
-    """Charge and temperature of a craft at an instant."""
+    """The battery charge and temperature of a spacecraft at the time `at`."""
 
     at: Instant
     charge_j: float
@@ -33,21 +34,24 @@ class PowerState:
 
 
 class EnergyFlow(NamedTuple):
-    """The state after a step, and the energy of it: collected = used + lost + what was stored."""
+    """The result of one simulation step: the new state and the energy that flowed.
+
+    Energy is conserved: collected = used + lost + the change in battery charge.
+    """
 
     state: PowerState
     collected_j: float
-    """From the array, which collects no more than is used or stored."""
+    """Energy taken from the solar array. Surplus that cannot be used or stored is not counted."""
     used_j: float
-    """By the bus and all loads."""
+    """Energy consumed by the spacecraft bus and all running shards."""
     lost_j: float
-    """In the battery."""
+    """Energy lost in charging or discharging the battery."""
     drawn_j: float
-    """The part of `used_j` that came from the battery."""
+    """The part of `used_j` that the battery supplied."""
 
 
 class PowerLoad(NamedTuple):
-    """The power of a shard that runs until an instant."""
+    """The electrical load of a running shard, which draws `power_w` until the time `until`."""
 
     power_w: float
     until: Instant
@@ -56,7 +60,11 @@ class PowerLoad(NamedTuple):
 def advance(
     craft: Spacecraft, state: PowerState, load_w: float, share: float, until: Instant
 ) -> EnergyFlow:
-    """A step with one load and one share of the Sun. An empty battery gives nothing."""
+    """Advance `state` to `until` under a constant load and constant sunlight.
+
+    `load_w` is the total load, including the bus, and `share` is the visible fraction of the Sun.
+    Once the battery is empty, it supplies no more energy.
+    """
     seconds = (until - state.at) / SECOND
     sun_w = craft.array_w * share
     charge = state.charge_j
@@ -86,7 +94,11 @@ def simulate(
     light: Sunlight,
     until: Instant | None = None,
 ) -> Iterator[EnergyFlow]:
-    """Step by step through some loads, until an instant or the last known change."""
+    """Yield one `EnergyFlow` for each interval of constant load and sunlight after `state`.
+
+    The bus load is added to `loads`. The simulation ends at `until` or, if that is None, at the
+    last known change of load or sunlight.
+    """
     while until is None or state.at < until:
         on = [load for load in loads if load.until > state.at]
         ends = [load.until for load in on]
@@ -102,10 +114,10 @@ def simulate(
 def temperature_after(
     craft: Spacecraft, temperature_k: float, load_w: float, seconds: float
 ) -> float:
-    """The temperature after a time with one load: C dT/dt = P - k T^4.
+    """Return the temperature after `seconds` under a constant load, by solving C dT/dt = P - k T^4.
 
-    The closed solution gives the time of a temperature (`_time`). It is inverted by halving, which
-    is stable over any length of time.
+    The closed-form solution gives time as a function of temperature (`_time`). It is inverted by
+    bisection, which is stable for an interval of any length.
     """
     balance, unit_s = _balance(craft, load_w)
     near = temperature_k / balance
@@ -119,12 +131,15 @@ def temperature_after(
             near = middle
         else:
             far = middle
-    # Rounded, since logarithms may differ by a last bit between processors.
+    # Round for determinism: logarithms may differ in the last bit between CPUs.
     return round(near * balance, 6)
 
 
 def seconds_until(craft: Spacecraft, temperature_k: float, load_w: float, hot_k: float) -> float:
-    """How long a load takes to heat a craft to a temperature; infinite if it never does."""
+    """Return the seconds that a load takes to heat the spacecraft from `temperature_k` to `hot_k`.
+
+    The result is infinite if the equilibrium temperature for that load does not exceed `hot_k`.
+    """
     balance, unit_s = _balance(craft, load_w)
     if balance <= hot_k:
         return math.inf
@@ -132,20 +147,24 @@ def seconds_until(craft: Spacecraft, temperature_k: float, load_w: float, hot_k:
 
 
 def _balance(craft: Spacecraft, load_w: float) -> tuple[float, float]:
-    """The temperature at which all power is radiated, and the time constant of its approach."""
+    """Return the equilibrium temperature for a load, and the thermal time constant in seconds."""
     balance = math.sqrt(math.sqrt((load_w + craft.infrared_w) / craft.radiance_w_k4))
     return balance, craft.heat_capacity_j_k / (craft.radiance_w_k4 * balance**3)
 
 
 def _time(x: float) -> float:
-    """When x times the balance is reached, in time constants, from 0 or from infinity."""
+    """Return the time, in time constants, at which the temperature is `x` times the equilibrium.
+
+    This is the antiderivative of 1 / (1 - x^4), so only differences between results are meaningful.
+    It covers both heating (x < 1) and cooling (x > 1).
+    """
     if x == 1:
         return math.inf
     return 0.25 * math.log(abs((1 + x) / (1 - x))) + 0.5 * math.atan(x)
 
 
 class WorstCase(NamedTuple):
-    """The lowest charge and the highest temperature of a forecast."""
+    """The lowest battery charge and the highest temperature that occur in a forecast."""
 
     charge_j: float
     temperature_k: float
@@ -154,9 +173,10 @@ class WorstCase(NamedTuple):
 def worst_case(
     craft: Spacecraft, state: PowerState, loads: Sequence[PowerLoad], light: Sunlight
 ) -> WorstCase:
-    """The worst from now until the loads are off and, after that, the next night is over.
+    """Forecast the lowest charge and highest temperature that `loads` will cause.
 
-    A night without a known end empties the battery.
+    The forecast runs until all loads have ended and the following eclipse is over. An eclipse with
+    no known end is assumed to empty the battery.
     """
     low = state.charge_j
     high = state.temperature_k

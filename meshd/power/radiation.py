@@ -1,7 +1,8 @@
-"""The rate of single-event upsets by place, relative to a quiet low orbit.
+"""The rate of single-event upsets (bit flips from radiation) by position in orbit.
 
-A particle that flips a bit of a computation leaves no trace: the result is wrong and looks right.
-Most such particles are where the inner belt dips lowest, over the South Atlantic.
+An upset during a computation causes silent data corruption: the result is wrong but looks valid.
+Upsets are most frequent over the South Atlantic, where the inner Van Allen belt comes closest to
+the Earth. Rates are relative to a quiet low Earth orbit.
 """
 
 from __future__ import annotations
@@ -21,21 +22,27 @@ ANOMALY = (
     RegionSpec(latitude_deg=-24, longitude_deg=-38, radius_km=2_800),
     RegionSpec(latitude_deg=-32, longitude_deg=-8, radius_km=2_800),
 )
-"""The South Atlantic Anomaly in a low orbit: three circles that fill the boundary within which
-Fermi's Gamma-ray Burst Monitor is off (94 W to 34 E, up to 2 N), and as far to the south.
+"""The South Atlantic Anomaly at low orbit altitudes, approximated by three circles.
+
+They fill the area in which Fermi's Gamma-ray Burst Monitor is switched off (94 W to 34 E, up to 2
+N), and extend equally far to the south.
 """
 
 ANOMALY_STRENGTH = 10.0
-"""Upsets in the anomaly over those elsewhere: the round figure that is used for planning."""
+"""Ratio of the upset rate inside the South Atlantic Anomaly to the rate outside it.
+
+This is the round figure that is used for planning.
+"""
 
 BELT_KM = 1_000.0
-"""A higher orbit is in the inner belt, and counts as in the anomaly everywhere."""
+"""Altitude above which an orbit is in the inner radiation belt and has the anomaly's upset rate."""
 
 
 def upset_rate_factor(plan: ContactPlan, site: int, at: Instant) -> float:
-    """Upsets at a site over those in a quiet low orbit: 0 on the ground, under the atmosphere.
+    """Return the upset rate at a site at time `at`, relative to a quiet low Earth orbit.
 
-    1 where no orbit is known. Beyond the plan's trajectory its last position counts.
+    The factor is 0 for a ground station, which the atmosphere shields, and 1 if the orbit is
+    unknown. Outside the time span of the plan's trajectory, the position at its nearer end is used.
     """
     if plan.kinds[site] == "ground":
         return 0.0
@@ -51,5 +58,5 @@ def upset_rate_factor(plan: ContactPlan, site: int, at: Instant) -> float:
 
 
 def upset_probability(upsets_per_h: float, duration: Duration) -> float:
-    """The probability of at least one upset during a run."""
+    """Return the probability of at least one upset within `duration`, for a Poisson process."""
     return -math.expm1(-upsets_per_h * duration / HOUR)

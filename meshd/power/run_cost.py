@@ -1,4 +1,4 @@
-"""What a run costs a satellite in energy and heat, as time that placement adds to its finish."""
+"""Penalties for the battery drain and heat of a run, which placement adds to its finish time."""
 
 from __future__ import annotations
 
@@ -7,25 +7,34 @@ import numpy as np
 from meshd.contacts.trajectory import FloatArray, IntArray
 from meshd.power.sunlight import SunlightProfiles
 
-# Measured together, over a night of 528 satellites, against placement without these costs: the mean
-# completion is the same, with 12 percent less energy from batteries, 17.5 instead of 42 percent of
-# nodes below their floor, and 1.1 instead of 7.5 percent of the time throttled.
-DARK = 0.2
-"""Of the work that is done in the dark."""
+# The constants below were measured together, over one night with 528 satellites. Compared with
+# placement without penalties, the mean completion time is the same and batteries supply 12 percent
+# less energy. 17.5 instead of 42 percent of the nodes fall below their charge floor, and nodes are
+# throttled for 1.1 instead of 7.5 percent of the time.
+DARK_FACTOR = 0.2
+"""Penalty for running in eclipse, as a fraction of the work (at speed 1) that is done there."""
 
-SCARCE = 20
-SCARCE_PERCENT = 15
-"""With less charge above the floor than this percentage, work in the dark costs more: the missing
-part of the battery times this factor.
+SCARCE_FACTOR = 20
+"""Rate at which the eclipse penalty grows as the battery reserve falls below `SCARCE_PERCENT`.
+
+The penalty is multiplied by `1 + SCARCE_FACTOR * shortfall`, where the shortfall is a fraction of
+the battery's capacity.
 """
 
-EMPTY = 3
+SCARCE_PERCENT = 15
+"""Battery reserve, in percent of capacity above the floor, below which eclipse work costs more."""
+
+EMPTY_FACTOR = 3
+"""Penalty, in multiples of the run time, for ending a run in eclipse with an empty battery."""
+
 EMPTY_PERCENT = 1
-"""Times the run, for one that ends in the dark with at most this percentage above the floor."""
+"""Battery reserve, in percent of capacity above the floor, up to which it counts as empty."""
 
 HOT_K = 333
+"""Temperature above which a node gets a heat penalty."""
+
 HOT_STEP_K = 7
-"""The length of the run, for each such step above this temperature."""
+"""Temperature excess over `HOT_K` that adds a penalty of one whole run time."""
 
 
 def soft_costs_ns(
@@ -36,16 +45,23 @@ def soft_costs_ns(
     finish: IntArray,
     speed: FloatArray,
 ) -> IntArray:
-    """The cost of runs over [begin, finish), each on a node of its own.
+    """Return the energy and heat penalty of one run on each of several nodes, in nanoseconds.
 
-    `charge` and `temperature_k` are what the node reports (`protocols.record.Power`), `lights` is
-    its sunlight.
+    Each argument has one entry per node.
+
+    Args:
+        charge: The reported battery reserve in percent (see `protocols.record.Power`).
+        temperature_k: The reported peak temperature.
+        lights: The sunlight profiles of the nodes.
+        begin: The start time of each run.
+        finish: The end time of each run, exclusive.
+        speed: The speed of each node.
     """
     run = finish - begin
     missing = np.maximum(0, SCARCE_PERCENT - charge) / 100
-    cost = DARK * lights.dark_ns(begin, finish) * speed * (1 + SCARCE * missing)
+    cost = DARK_FACTOR * lights.dark_ns(begin, finish) * speed * (1 + SCARCE_FACTOR * missing)
     empty = charge <= EMPTY_PERCENT
     if empty.any():
-        cost += EMPTY * run * (empty & (lights.shares_at(finish) == 0))
+        cost += EMPTY_FACTOR * run * (empty & (lights.shares_at(finish) == 0))
     cost += run * np.maximum(0, temperature_k - HOT_K) / HOT_STEP_K
     return np.rint(cost).astype(np.int64)

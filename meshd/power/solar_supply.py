@@ -1,8 +1,8 @@
-"""The power supply of a satellite: admits work within the limits of its battery and radiator.
+"""The power supply of a satellite, with admission control for its battery and radiator.
 
-`SolarSupply` integrates charge and temperature between events, and looks ahead (`worst_case`)
-before a shard begins: no work is planned that takes the battery below its floor or heats the craft
-beyond its limit.
+`SolarSupply` integrates charge and temperature between events. Before a shard starts, it runs a
+forecast (`worst_case`). It admits the shard only if the battery stays above its floor, the minimum
+allowed charge, and the spacecraft stays below its temperature limit.
 """
 
 from __future__ import annotations
@@ -31,62 +31,77 @@ from protocols.record import Power
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
 
 CHARGE_REPORTED_MAX = 15
+"""Cap on the battery reserve that a node reports, in percent. More does not affect placement."""
+
 HEAT_REPORTED_MIN_K = 333
-"""More charge or less heat makes no difference to placement, so reports end there."""
+"""Lowest temperature that a node reports. Being cooler does not affect placement."""
 
 AMPLE_POWER = Power(CHARGE_REPORTED_MAX, HEAT_REPORTED_MIN_K)
-"""The report of an idle node; so its presence or a roster can have it for ever."""
+"""The power report of an idle node.
+
+It never changes, so it can be published once in the node's presence or in a roster.
+"""
 
 USUAL_NS = 10 * SECOND
-"""Reports say when a shard of this length could begin."""
+"""Run time of the hypothetical shard whose earliest start a node publishes in its power report."""
 
 RESERVE_NS = 2 * SECOND
-"""Planned beyond the end of each run."""
+"""Safety margin that is added to the estimated run time of each shard in a power forecast."""
 
 OVERRUN_MARGIN_NS = SECOND
-"""A run that takes longer than planned ends so long before the charge is at the floor."""
+"""Lead time with which an overrunning shard is stopped before the battery would reach its floor."""
 
 HEAT_RESERVE_K = 0.5
+"""Safety margin that a forecast must keep below the spacecraft's temperature limit."""
+
 TRIES_MAX = 64
-"""Instants at which a later begin is tried."""
+"""Maximum number of start times that are tried in the search for a shard's earliest start."""
 
 COLD_K = 293.0
-"""The temperature of a craft that has not worked."""
+"""Initial temperature of a spacecraft that has no saved power state."""
 
 SAVE_NS = MINUTE
-"""While it works its state is stored so often."""
+"""Interval at which the power state is saved to disk while shards are running."""
 
 UNFORESEEN_NS = MINUTE
-"""What cannot be predicted is checked again after this."""
+"""Retry delay for a refused shard when no possible start time can be predicted."""
 
 NIGHT_NS = 40 * MINUTE
-"""No eclipse of a low orbit is longer."""
+"""Upper bound on the duration of an eclipse in low Earth orbit."""
 
 
 @dataclass(slots=True)
 class PoweredRun:
-    """A shard that runs."""
+    """The power accounting of one running shard."""
 
     power_w: float
     begun: Instant
     until: Instant
-    """As planned, with the reserve."""
+    """The planned end of the run, including the safety margin `RESERVE_NS`."""
     drawn_before: float
-    """`SolarSupply._drawn` when it began."""
+    """The value of `SolarSupply._drawn` when the run began, used to compute its battery use."""
 
 
 class RunForecast(NamedTuple):
-    """The worst case with one more shard, at the speed that it could run at."""
+    """The forecast for starting one more shard: its speed, its load and the resulting
+    worst case.
+    """
 
     speed: float
     load: PowerLoad
     worst: WorstCase
     admitted: bool
-    """Whether it is within the limits of battery and radiator."""
+    """Whether the battery and the temperature stay within their limits, so the shard may start."""
 
 
 class SolarSupply:
-    """A `PowerSupply` by the battery, radiator and solar array of a spacecraft."""
+    """A `PowerSupply` that models a spacecraft's solar array, battery and radiator.
+
+    Args:
+        craft: The spacecraft's parameters.
+        slots: The number of slots, which share the spacecraft's computing power equally.
+        light: Returns the current sunlight profile, which changes with each new contact plan.
+    """
 
     def __init__(self, craft: Spacecraft, slots: int, light: Callable[[], Sunlight]) -> None:
         self.craft = craft
@@ -95,27 +110,29 @@ class SolarSupply:
         self.state: PowerState | None = None
         self.shortage = ""
         self.begun_j = self.collected_j = self.used_j = self.lost_j = 0.0
-        """Joules in the battery when the node started, and the energy flows since."""
+        """The battery charge at startup (`begun_j`) and the total energy flows since, in joules."""
         self._drawn = 0.0
-        """Joules from the battery so far for each watt of load that was on all the time."""
+        """Cumulative joules drawn from the battery per watt of load, to apportion among runs."""
         self._runs: dict[str, PoweredRun] = {}
         self._check_at: Instant | None = None
-        """When to check whether a run has used more than was planned."""
+        """Time of the next check for runs that exceed the energy or heat budget, or None."""
         self._waits: tuple[Duration, Instant] | None = None
-        """The shortest shard that has to wait, and when it could begin."""
+        """The run time of the shortest refused shard and the time to retry it, or None."""
         self._report: tuple[float, Power] | None = None
+        """The cached result of `reported`, or None if it must be recomputed."""
         self._report_until: Instant = 0
+        """Time at which the cached report expires."""
         self._report_light: Sunlight | None = None
-        """The last report, until when it holds, and for which sunlight."""
+        """The sunlight profile from which the cached report was computed."""
         self._saved_at: Instant | None = None
 
     @property
     def waits(self) -> bool:
-        """Whether a shard has to wait."""
+        """Whether a shard is waiting for the battery to charge or the spacecraft to cool."""
         return self._waits is not None
 
     def view(self, now: Instant) -> PowerState:
-        """The state now, for people: changes nothing."""
+        """Return the charge and temperature at `now` for display, without changing any state."""
         state = self.state or PowerState(now, self.craft.battery_j, COLD_K)
         for flow in self._flows(state, now):
             state = flow.state
@@ -126,7 +143,7 @@ class SolarSupply:
         return simulate(self.craft, state, loads, self.light(), now)
 
     def at(self, now: Instant) -> PowerState:
-        """The state now, counting all energy up to it."""
+        """Advance the state and the energy totals to `now`, and return the new state."""
         if self.state is None:
             self.restore(None, now)
             assert self.state is not None
@@ -193,7 +210,7 @@ class SolarSupply:
         hot = self.at(now).temperature_k > self.craft.hot_k - HEAT_RESERVE_K
         self.shortage = "too-hot" if hot else "low-charge"
         newest = max(self._runs, key=lambda run: (self._runs[run].begun, run))
-        self._check_at = now + 1  # when that is off, the others may go on
+        self._check_at = now + 1  # recheck at once: stopping one run may be enough
         return (newest,)
 
     def next_deadline(self) -> Instant | None:
@@ -228,8 +245,11 @@ class SolarSupply:
         return msgspec.msgpack.encode(self.at(now))
 
     def restore(self, row: bytes | None, now: Instant) -> None:
-        """Assumes the worst since the last row: work until the next row was due, and a night; but
-        no more than work may take from the battery.
+        """Restore the state saved in `row` after a restart, with pessimistic assumptions.
+
+        The spacecraft is assumed to have worked at full power until the next save was due, and to
+        have passed through a whole eclipse. That deduction never takes the charge below the floor.
+        If `row` is None, only the eclipse is deducted, from a full battery.
         """
         craft = self.craft
         last = PowerState(now, craft.battery_j, COLD_K) if row is None else _states.decode(row)
@@ -247,7 +267,9 @@ class SolarSupply:
     def _forecast(
         self, state: PowerState, on: list[PowerLoad], estimate_ns: Duration
     ) -> RunForecast:
-        """One more shard, at the highest speed that does not overheat."""
+        """Forecast one more shard on top of the loads `on`, at the highest speed that
+        stays cool.
+        """
         craft = self.craft
         light = self.light()
         speed = craft.speed(state.temperature_k)
@@ -265,7 +287,10 @@ class SolarSupply:
         return RunForecast(speed, load, worst, cool and charged)
 
     def _loads(self, now: Instant) -> list[PowerLoad]:
-        """Runs as planned; a late one is assumed to need a quarter more."""
+        """Return the loads of the running shards until their planned ends.
+
+        A late shard is assumed to need another quarter of the time that it has already run.
+        """
         return [
             PowerLoad(run.power_w, max(run.until, now + RESERVE_NS + (now - run.begun) // 4))
             for run in self._runs.values()
@@ -274,8 +299,10 @@ class SolarSupply:
     def _next_try(
         self, state: PowerState, worst: WorstCase, on: list[PowerLoad], light: Sunlight
     ) -> Instant | None:
-        """When to try a refused shard again: a run has ended, the Sun is back, the missing charge
-        has been stored, or the excess heat radiated.
+        """Return the next time at which a refused shard might be admitted, or None if unknown.
+
+        This is the earliest of: a run ends, the sunlight changes, or the missing charge has been
+        stored and the excess heat radiated.
         """
         craft = self.craft
         change = light.next_change(state.at)
@@ -291,13 +318,16 @@ class SolarSupply:
         return min(times, default=None)
 
     def _loads_changed(self, now: Instant) -> None:
-        """A run has begun or ended: the last report and the next check no longer hold."""
+        """Drop the cached report and reschedule the budget check after a run starts or ends."""
         self._report = self._waits = self._check_at = None
         if self._runs:
             self._check(now)
 
     def _check(self, now: Instant) -> bool:
-        """Whether all runs may go on; and sets when to check next, however long they take."""
+        """Return whether all runs may continue, and schedule the next budget check.
+
+        The check is timed so that the limits hold even if no run ever ends by itself.
+        """
         craft = self.craft
         light = self.light()
         state = self.at(now)

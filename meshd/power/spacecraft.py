@@ -1,4 +1,4 @@
-"""Power and heat data of spacecraft, with their sources: solar array, battery, radiator."""
+"""Solar array, battery and radiator parameters of the built-in spacecraft, with their sources."""
 
 from __future__ import annotations
 
@@ -9,54 +9,64 @@ from protocols.errors import InputError
 from protocols.types import SECOND, Duration
 
 Shadow: TypeAlias = Literal["cylinder", "cone"]
-"""The Earth's shadow. A `cone` has a penumbra, where half of the Sun counts: 8.5 s an edge at 550
-km. Half is the average, since the disc is covered evenly.
+"""The geometric model of the Earth's shadow.
+
+A `cylinder` has a sharp edge. A `cone` has a penumbra, which takes 8.5 s to cross at an altitude of
+550 km. The penumbra counts as half sunlight, which is its average because the Sun's disc is covered
+at an even rate.
 """
 
 STEFAN_BOLTZMANN_W_M2_K4 = 5.670374419e-8
+"""The Stefan-Boltzmann constant, in W/(m^2 K^4)."""
 
 ZERO_CELSIUS_K = 273.15
+"""The temperature of 0 degrees Celsius, in kelvin."""
 
 EARTH_INFRARED_W_M2 = 237.0
-"""The Earth's mean radiation (CERES)."""
+"""The Earth's mean outgoing infrared radiation, as measured by CERES."""
 
 EARTH_VIEW_FACTOR = 0.25
-"""About the part of a radiator's view that is the Earth, flown edge-on in a low orbit."""
+"""Approximate fraction of a radiator's view that the Earth fills, flown edge-on in low orbit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Spacecraft:
-    """Solar array, battery, radiator. Powers are at the loads: losses of converters are in them."""
+    """The parameters of a spacecraft's solar array, battery and radiator.
+
+    Power figures are as delivered to the loads, so converter losses are already accounted for.
+    """
 
     name: str
     array_w: float
-    """The whole array in full sunlight."""
+    """Power of the whole solar array in full sunlight."""
     bus_w: float
-    """All loads that are never switched off."""
+    """Power drawn by the spacecraft bus, meaning all loads that are never switched off."""
     work_w: float
-    """Computers with every slot busy at full speed; a shard takes its slot's part."""
+    """Power drawn by the computers with all slots busy at full speed, split evenly among slots."""
     battery_wh: float
     radiator_m2: float
-    """The radiating area: both sides of a panel."""
+    """The radiator's emitting area, counting both sides of a panel."""
     heat_capacity_j_k: float
     floor: float = 0.7
-    """Share of the battery that work never touches: some 5,500 eclipses a year for five years are
-    for cells that give up to 30 percent."""
+    """Fraction of the battery's capacity below which work may not discharge it.
+
+    Cells that must survive about 5,500 eclipses a year for five years allow a depth of discharge of
+    30 percent.
+    """
     efficiency: float = 0.95
-    """Of the battery, each way."""
+    """The battery's efficiency, applied once when charging and once when discharging."""
     emissivity: float = 0.9
     warm_k: float = 333.0
-    """Above this work is throttled."""
+    """Temperature above which work is throttled."""
     hot_k: float = 353.0
-    """No work is planned that heats the craft beyond this."""
+    """The temperature limit. Work that would heat the spacecraft beyond it is not started."""
     speed_min: float = 0.4
-    """The throttled speed at `hot_k`."""
+    """Fraction of full speed to which work is throttled at `hot_k`."""
     shadow: Shadow = "cylinder"
     lamp_period_ns: Duration = 0
+    """Period of a lamp that replaces the Sun for a node without an orbit. 0 means always lit."""
     lamp_night_ns: Duration = 0
-    """A lamp in place of the Sun, for a node without an orbit: off for the first part of each
-    period. 0: it is always on.
-    """
+    """Time for which the lamp that replaces the Sun is off at the start of each period."""
 
     @property
     def battery_j(self) -> float:
@@ -64,24 +74,28 @@ class Spacecraft:
 
     @property
     def floor_j(self) -> float:
+        """The battery charge below which work may not discharge it, in joules."""
         return self.floor * self.battery_j
 
     @property
     def infrared_w(self) -> float:
-        """The power that the radiator absorbs from the Earth."""
+        """The infrared power that the radiator absorbs from the Earth."""
         return self.emissivity * EARTH_INFRARED_W_M2 * EARTH_VIEW_FACTOR * self.radiator_m2
 
     @property
     def radiance_w_k4(self) -> float:
-        """The radiated power over the fourth power of the temperature."""
+        """The coefficient k in the radiator's law `power = k * temperature ** 4`."""
         return self.emissivity * STEFAN_BOLTZMANN_W_M2_K4 * self.radiator_m2
 
     def slot_w(self, slots: int) -> float:
-        """The power of one shard at full speed, with so many slots."""
+        """Return the power drawn by one shard at full speed on a node with `slots` slots."""
         return self.work_w / max(1, slots)
 
     def speed(self, temperature_k: float) -> float:
-        """The throttled speed: 1 up to `warm_k`, falling to `speed_min` at `hot_k`, by tenths."""
+        """Return the thermally throttled speed at a temperature, rounded to a tenth.
+
+        The speed is 1 up to `warm_k` and falls linearly to `speed_min` at `hot_k`.
+        """
         heat = (temperature_k - self.warm_k) / (self.hot_k - self.warm_k)
         return round(1 - (1 - self.speed_min) * min(1.0, max(0.0, heat)), 1)
 
@@ -89,16 +103,17 @@ class Spacecraft:
 SPACECRAFT = {
     craft.name: craft
     for craft in (
-        # SpaceX's filing SAT-LOA-20260108-00016: 100 kW of computing a tonne. The battery is
-        # assumed: a tenth of the mass, so that work must follow the Sun. 900 J/(kg K), aluminium's.
+        # SpaceX's filing SAT-LOA-20260108-00016 gives 100 kW of computing per tonne. The battery is
+        # assumed to be a tenth of the mass, so work must follow the Sun. The specific heat is that
+        # of aluminium, 900 J/(kg K).
         Spacecraft("odc", 110e3, 3e3, 100e3, 20e3, radiator_m2=200, heat_capacity_j_k=0.9e6),
         # SpaceX AI1, as shown in June 2026: 120 kW of computing on average, an array of 150 kW, a
-        # radiator of 110 m2, 70 kW a tonne. Its battery is not known: as above.
+        # radiator of 110 m2, 70 kW per tonne. Its battery is unknown and is assumed as above.
         Spacecraft("ai1", 150e3, 5e3, 120e3, 35e3, radiator_m2=220, heat_capacity_j_k=1.8e6),
-        # Six units, 8 kg: deployed panels, a battery pack of 77 Wh (as GomSpace's BPX), a computer
-        # of 25 W (as NVIDIA's Jetson Orin Nano), half a side to radiate.
+        # A 6U CubeSat of 8 kg with deployed panels, a 77 Wh battery (like GomSpace's BPX), a 25 W
+        # computer (like NVIDIA's Jetson Orin Nano) and half of one side as its radiator.
         Spacecraft("cubesat", 40.0, 6.0, 25.0, 77.0, radiator_m2=0.05, heat_capacity_j_k=7_200),
-        # On a bench, under a lamp that is off for 20 s of each minute: everything happens quickly.
+        # A test bench that drains and heats quickly, under a lamp that is off for 20 s per minute.
         Spacecraft(
             "bench",
             40.0,
@@ -112,19 +127,22 @@ SPACECRAFT = {
         ),
     )
 }
-"""By name. `none` is mains power: nothing is counted."""
+"""The built-in spacecraft by name. The name "none" is not listed: it means mains power."""
 
 
 def spacecraft_named(name: str) -> Spacecraft | None:
-    """The craft of this name, None for "none"; "odc:cone" is one whose eclipses have a penumbra.
+    """Return the built-in spacecraft called `name`, or None for "none" (mains power).
 
-    Raises InputError "unknown-craft".
+    The suffix ":cone", as in "odc:cone", selects the shadow model with a penumbra.
+
+    Raises:
+        InputError: "unknown-craft" if the name or the suffix is unknown.
     """
     if name == "none":
         return None
     kind, _, shadow = name.partition(":")
     if kind not in SPACECRAFT or shadow not in ("", "cone"):
         known = ", ".join(("none", *SPACECRAFT))
-        message = f"no craft is called {name!r}; there are {known}, and with a penumbra odc:cone"
+        message = f"unknown spacecraft {name!r}; choose from {known} (add :cone for a penumbra)"
         raise InputError("unknown-craft", message)
     return replace(SPACECRAFT[kind], name=name, shadow="cone") if shadow else SPACECRAFT[kind]

@@ -1,7 +1,8 @@
-"""When each site of a plan is in the Sun, and how much of the Sun it sees.
+"""Eclipse prediction: when each site of a contact plan is in sunlight, and how fully.
 
-`sunlight` computes the `SunlightProfile` of a site from the plan's own trajectory, so all nodes
-have the same without a message. The Earth's shadow is a cylinder or a cone (`shadow_margins`).
+`sunlight` computes a site's `SunlightProfile` from the plan's trajectory, so all nodes get the same
+result without exchanging messages. The Earth's shadow is modelled as a cylinder or a cone
+(`shadow_margins`).
 """
 
 from __future__ import annotations
@@ -23,50 +24,64 @@ from meshd.sky.sun import sun_direction
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
 
 AHEAD_NS = 130 * MINUTE
-"""Beyond the plan an orbit is continued as a circle, for one period at 2,000 km: so a node knows
-when the Sun will be back. The next plan is more exact.
+"""Time for which sunlight is predicted beyond the end of the plan: one orbit at 2,000 km.
+
+Orbits are extrapolated as circles, so that a node always knows when its eclipse will end. The next
+plan replaces the extrapolation with more accurate times.
 """
 
 STEP_NS = MINUTE
-"""An eclipse shorter than this, at the edge of its season, may be missed."""
+"""Sampling interval of the eclipse search.
+
+A shorter eclipse, as occurs at the start or end of an eclipse season, may be missed.
+"""
 
 HALVINGS = 16
-"""A step halved so often is less than a millisecond."""
+"""Number of bisection steps that locate the start or end of an eclipse to within a millisecond."""
 
 SITES_AT_ONCE = 256
-"""Sites that are computed together: 10 ms."""
+"""Number of sites whose sunlight is computed in one vectorized batch, which takes about 10 ms."""
 
 EARTH_RATE_RAD_S = 7.292115e-5
+"""The Earth's rate of rotation, in radians per second."""
 
 LAST: Instant = 1 << 62
-"""Later than any instant of a plan."""
+"""Sentinel time that is later than any time in a contact plan."""
 
 SUN_RADIUS_KM = 695_700.0
-"""IAU 2015 resolution B3, nominal."""
+"""The nominal radius of the Sun, from IAU 2015 resolution B3."""
 
 ASTRONOMICAL_UNIT_KM = 149_597_870.7
-"""By definition (IAU 2012). The Sun's disc changes by 1.7 percent over a year: 0.15 s an edge."""
+"""The astronomical unit (IAU 2012), used as a constant distance to the Sun.
+
+The Sun's apparent size really varies by 1.7 percent over a year, which changes the time to cross
+the penumbra by 0.15 s.
+"""
 
 SUN_HALF_ANGLE = math.asin(SUN_RADIUS_KM / ASTRONOMICAL_UNIT_KM)
+"""The Sun's angular radius as seen from the Earth, in radians."""
 
 
 class Sunlight(Protocol):
-    """The visible share of the Sun at one place over time."""
+    """The interface to the visible fraction of the Sun at one site as a function of time."""
 
     def share(self, at: Instant) -> float:
-        """1 in full sunlight, 0 in the dark."""
+        """Return the visible fraction of the Sun at time `at`: 1 in full sunlight, 0 in
+        the dark.
+        """
         ...
 
     def next_change(self, at: Instant) -> Instant | None:
-        """The first instant after `at` with another share; None if unknown."""
+        """Return the first time after `at` when the sunlight changes, or None if none is known."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class SunlightProfile:
-    """The instants when the visible share of the Sun changes.
+    """The visible fraction of the Sun at one site, as a step function of time.
 
-    `shares` has one entry more: before the first change, and from each on.
+    `changes` lists the times of the steps. `shares` is one entry longer: it holds the fraction
+    before the first change, followed by the fraction after each change.
     """
 
     changes: tuple[Instant, ...]
@@ -81,12 +96,18 @@ class SunlightProfile:
 
 
 ALWAYS_SUNLIT = SunlightProfile((), (1.0,))
+"""The sunlight profile of a site that is never in shadow."""
+
 NEVER_SUNLIT = SunlightProfile((), (0.0,))
+"""The sunlight profile of a site that is always in shadow."""
 
 
 @dataclass(frozen=True, slots=True)
 class SimulatedSun:
-    """The lamp of a laboratory: off for the first part of each period of mission time."""
+    """A lamp that replaces the Sun: it is off for the first `night_ns` of every `period_ns`.
+
+    Periods are counted in mission time.
+    """
 
     period_ns: Duration
     night_ns: Duration
@@ -101,15 +122,19 @@ class SimulatedSun:
 
 @dataclass(frozen=True, slots=True)
 class SunlightProfiles:
-    """The profiles of several sites as arrays, a column each."""
+    """The sunlight profiles of several sites as arrays, with one column per site."""
 
     edges: IntArray
-    """(k + 2, sites): the changes, between -LAST and LAST."""
+    """The times at which each site's sunlight changes, framed by `-LAST` and padded with `LAST`.
+
+    The shape is (k + 2, sites), where k is the largest number of changes at any site.
+    """
     shares: FloatArray
-    """(k + 1, sites): the visible share from each edge to the next."""
+    """The visible fraction of the Sun between consecutive `edges`, with shape (k + 1, sites)."""
 
     @classmethod
     def of(cls, profiles: Sequence[SunlightProfile]) -> SunlightProfiles:
+        """Pack the given profiles into arrays."""
         counts = np.array([len(profile.changes) for profile in profiles], np.int64)[:, None]
         row = np.arange(counts.max(initial=0) + 1)
         edges = np.full((len(profiles), len(row) + 1), LAST, np.int64)
@@ -122,26 +147,29 @@ class SunlightProfiles:
         return cls(np.ascontiguousarray(edges.T), np.ascontiguousarray(shares.T))
 
     def take(self, columns: list[int]) -> SunlightProfiles:
-        """Some of the sites, in this order."""
+        """Return the profiles of the sites in `columns`, in that order."""
         return SunlightProfiles(self.edges[:, columns], self.shares[:, columns])
 
     def shares_at(self, at: IntArray) -> FloatArray:
-        """The visible share at each site at an instant of its own."""
+        """Return the visible fraction of the Sun at each site `i` at the time `at[i]`."""
         row = (self.edges[1:] <= np.minimum(at, LAST - 1)).sum(axis=0)
         shares: FloatArray = self.shares[row, np.arange(len(at))]
         return shares
 
     def dark_ns(self, begin: IntArray, end: IntArray) -> FloatArray:
-        """The time in the dark at each site over [begin, end) of its own; half the Sun is half."""
+        """Return the time that each site `i` spends in shadow from `begin[i]` to `end[i]`.
+
+        Time in the penumbra counts half.
+        """
         edges = np.minimum(np.maximum(self.edges, begin), end)
         dark: FloatArray = ((1 - self.shares) * (edges[1:] - edges[:-1])).sum(axis=0)
         return dark
 
 
 def sunlight(plan: ContactPlan, site: int, shadow: Shadow = "cylinder") -> SunlightProfile:
-    """When a site is in the Sun, from the plan's start until `AHEAD_NS` after its end.
+    """Return a site's sunlight profile from the start of the plan to `AHEAD_NS` after its end.
 
-    Always, in a plan without positions.
+    Profiles are cached in the plan. If the plan has no trajectory, every site is always sunlit.
     """
     if plan.trajectory is None:
         return ALWAYS_SUNLIT
@@ -154,7 +182,7 @@ def sunlight(plan: ContactPlan, site: int, shadow: Shadow = "cylinder") -> Sunli
 
 
 def light_again(light: Sunlight, at: Instant) -> Instant | None:
-    """The first instant from `at` on when it is light; None if that is not known."""
+    """Return the first time at or after `at` with any sunlight, or None if none is known."""
     instant: Instant | None = at
     while instant is not None and light.share(instant) == 0.0:
         instant = light.next_change(instant)
@@ -162,7 +190,10 @@ def light_again(light: Sunlight, at: Instant) -> Instant | None:
 
 
 def _profiles(plan: ContactPlan, sites: IntArray, shadow: Shadow) -> list[SunlightProfile]:
-    """The sign of each margin at every step; where it changes, the instant by halving."""
+    """Compute the sunlight profiles of `sites`.
+
+    The shadow margins are sampled every `STEP_NS`, and each change of sign is located by bisection.
+    """
     assert plan.trajectory is not None
     orbits = _Orbits(plan.trajectory, np.array([kind == "ground" for kind in plan.kinds]))
     start = max(plan.start, plan.trajectory.start)
@@ -195,7 +226,10 @@ def _profiles(plan: ContactPlan, sites: IntArray, shadow: Shadow) -> list[Sunlig
 
 
 class _Orbits:
-    """Positions of sites, beyond the trajectory too: on a circle, or turning with the Earth."""
+    """The positions of sites, extrapolated beyond the end of a trajectory.
+
+    Satellites continue on circular orbits, and ground stations rotate with the Earth.
+    """
 
     def __init__(self, trajectory: Trajectory, ground: np.ndarray) -> None:
         self._trajectory = trajectory
@@ -208,7 +242,7 @@ class _Orbits:
         self._rate = np.where(ground, EARTH_RATE_RAD_S, rates)
 
     def positions_km(self, sites: IntArray, instants: IntArray) -> FloatArray:
-        """Positions of `sites[m]` at `instants[m]`, (m, 3)."""
+        """Return the position of each `sites[i]` at `instants[i]`, as an array of shape (n, 3)."""
         end = self._trajectory.end
         positions = self._trajectory.site_positions_km(sites, np.minimum(instants, end))
         beyond = np.flatnonzero(instants > end)
@@ -226,10 +260,19 @@ class _Orbits:
 
 
 def shadow_margins(shadow: Shadow, positions_km: FloatArray, sun: FloatArray) -> FloatArray:
-    """How far positions (..., 3) are outside each edge of the shadow, (edges, ...): below 0 inside.
+    """Return the signed distance of positions from each boundary of the Earth's shadow.
 
-    `sun` are unit vectors towards the Sun, (..., 3). The visible share of the Sun is the share of
-    edges that a position is outside of.
+    A cylinder has one boundary, with distances in km. A cone has two, the penumbra and the umbra,
+    with distances in radians. The visible fraction of the Sun is the fraction of the boundaries
+    that a position is outside of.
+
+    Args:
+        shadow: The shadow model.
+        positions_km: Earth-centred positions, with shape (..., 3).
+        sun: Unit vectors towards the Sun, with shape (..., 3).
+
+    Returns:
+        An array of shape (boundaries, ...), negative inside the shadow.
     """
     along = np.sum(positions_km * sun, axis=-1)
     height = np.sqrt(np.sum(positions_km**2, axis=-1))

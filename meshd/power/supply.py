@@ -1,6 +1,7 @@
-"""What a node asks before it runs a shard: whether it has power and cooling for it.
+"""The interface through which a node checks that it has the power and cooling to run a shard.
 
-`PowerSupply` is the interface. `Mains` has no limits; `solar_supply.py` has a battery's.
+`PowerSupply` is the interface. `Mains` implements it without limits, and `SolarSupply` in
+`solar_supply.py` implements it for a satellite with a battery.
 """
 
 from __future__ import annotations
@@ -12,56 +13,64 @@ from protocols.types import Duration, Instant
 
 
 class Usage(NamedTuple):
-    """What a run has used, in joules."""
+    """The energy that one run of a shard consumed, in joules."""
 
     energy_j: float
     battery_j: float
-    """Of that, what came from the battery."""
+    """The part of `energy_j` that the battery supplied."""
 
 
 class PowerSupply(Protocol):
-    """Power and cooling for the runs of shards."""
+    """Admission control and accounting for the power and cooling that running shards need."""
 
     def begin(self, run: str, estimate_ns: Duration, now: Instant) -> float | None:
-        """The speed at which a run may begin now (1: full); None if it must wait."""
+        """Try to admit the run with id `run`, which is expected to take `estimate_ns`.
+
+        Return the speed at which it may start now (1 is full speed), or None if it must wait.
+        """
         ...
 
     def end(self, run: str, now: Instant) -> Usage | None:
-        """A run has ended: what it used; None where nothing is counted."""
+        """Record that a run has ended, and return its energy use, or None if it was not metered."""
         ...
 
     def earliest(self, estimate_ns: Duration, now: Instant) -> Instant | None:
-        """When one more shard could begin; None if that cannot be predicted."""
+        """Return the earliest start time for one more shard, or None if it cannot be predicted."""
         ...
 
     @property
     def shortage(self) -> str:
-        """Why the last shard that had to wait or end had to: "low-charge" or "too-hot"."""
+        """The reason why a shard was last delayed or stopped: "low-charge", "too-hot" or ""."""
         ...
 
     def over_budget(self, now: Instant) -> tuple[str, ...]:
-        """Runs that must end now, since they have used more than was planned."""
+        """Return the ids of the runs that must stop now to protect the battery or limit heat."""
         ...
 
     def next_deadline(self) -> Instant | None:
-        """When to ask again, for a shard that had to wait or for `over_budget`."""
+        """Return when to retry a waiting shard, call `over_budget` or save the state, if ever."""
         ...
 
     def reported(self, now: Instant) -> tuple[float, Power | None]:
-        """What other nodes place work by: the speed, and the power that is left."""
+        """Return the speed and the power reserve that the node publishes for placement.
+
+        The reserve is None on mains power.
+        """
         ...
 
     def row(self, now: Instant) -> bytes | None:
-        """The state to store, if it is time for that."""
+        """Return the serialized power state if it is due to be saved to disk, otherwise None."""
         ...
 
     def restore(self, row: bytes | None, now: Instant) -> None:
-        """The node has started: continue from the last stored row."""
+        """Restore the state at startup from the last saved `row`, which is None if there
+        is none.
+        """
         ...
 
 
 class Mains:
-    """A ground node or a laptop, with power and cooling for all slots."""
+    """A `PowerSupply` without limits or metering, for a ground station or a laptop."""
 
     def begin(self, run: str, estimate_ns: Duration, now: Instant) -> float | None:
         return 1.0
@@ -89,4 +98,4 @@ class Mains:
         return None
 
     def restore(self, row: bytes | None, now: Instant) -> None:
-        """There is no state."""
+        """Do nothing, because mains power has no state to restore."""

@@ -1,4 +1,4 @@
-"""Inputs that are cut on disk have the bytes of those that are cut in memory."""
+"""Tests that splitting an input lazily on disk gives the same bytes as splitting it in memory."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Job files: all faults are reported at once with their lines; valid files become shards."""
+"""Tests that valid job files become shards, and that all errors are reported with their lines."""
 
 from __future__ import annotations
 
@@ -26,6 +26,8 @@ from protocols.errors import InputError
 from protocols.jobspec import JobSpec, ShardSpec
 
 START = '(func (export "_start"))'
+"""The WebAssembly text of an empty WASI entry point."""
+
 PIPELINE = """\
 name = "count"
 deadline_s = 60
@@ -49,6 +51,7 @@ command = ["{shard}", "{shards}", "{other}"]
 [stages.map.limits]
 fuel = 1000
 """
+"""A valid job file with two stages, listed in the reverse of their dependency order."""
 
 
 @pytest.fixture
@@ -163,17 +166,17 @@ fuel = 18446744073709551616
     ("text", "message"),
     [
         ('kind = "command"\ncommand = ["x"]\ndeadline_s = 18446744073709551616', "deadline_s"),
-        ('kind = "command"\ncommand = ["x"]\nrange = [5, 5]', "not after its begin"),
+        ('kind = "command"\ncommand = ["x"]\nrange = [5, 5]', "not after its start"),
         ('kind = "command"\ncommand = ["x"]\nrange = [0, 3]\nshards = 4', "4 shards for a range"),
         ('kind = "command"\ncommand = ["x"]\ninputs = ["text.txt"]\nshards = 2', "for 1 inputs"),
-        ('kind = "command"\ncommand = ["x"]\ninput = "text.txt"\nrange = [0, 3]', "from one of"),
+        ('kind = "command"\ncommand = ["x"]\ninput = "text.txt"\nrange = [0, 3]', "only one of"),
         ('kind = "command"\ncommand = ["x"]\nestimate_s = 1\nwork_flop = 1e9', "twice"),
         ('kind = "command"\ncommand = ["x"]\noutput_bytes = 99999999999', "output_mb"),
-        ('kind = "command"\ncommand = ["x"]\nlimits = {fuel = 3}', "wasm alone"),
+        ('kind = "command"\ncommand = ["x"]\nlimits = {fuel = 3}', "only to kind wasm"),
         ('kind = "onnx"\nmodel = "count.wasm"\nlimits = {checkpoint_s = 3}', "save a state"),
         (
             'kind = "command"\ncommand = ["x"]\nverify = "dup"\nlimits = {checkpoint_s = 3}',
-            "from their start",
+            "cannot be combined with verify = 'dup'",
         ),
         ('kind = "command"\ncommand = ["x"]\n[placement.region]\nplace = "Atlantis"', "Atlantis"),
         ('kind = "command"\ncommand = ["x"]\n[placement.region]\nlatitude_deg = 3', "around"),
@@ -201,14 +204,14 @@ def test_contradictory_settings_are_reported(folder: Path, text: str, message: s
     [
         (
             'kind = "wasmm"\nmodel = "count.wasm"',
-            "line 1: kind: 'wasmm' is none of 'onnx', 'wasm', 'command'",
+            "line 1: kind: 'wasmm' is not one of 'onnx', 'wasm', 'command'",
         ),
         (
             'kind = "wasm"\nmodel = "count.wasm"\nverify = "vote:4"',
             "line 3: verify: 'vote:4' is not 'none', 'dup', 'vote:3' (or 5, 7, 9) or 'spot:0.1' "
             "(a share of the shards)",
         ),
-        ('[{"kind": "wasm"}]', "it is a list, where keys and values belong"),
+        ('[{"kind": "wasm"}]', "expected keys and values, got a list"),
     ],
 )
 def test_a_fault_is_reported_once_and_readably(folder: Path, text: str, message: str) -> None:
@@ -216,7 +219,7 @@ def test_a_fault_is_reported_once_and_readably(folder: Path, text: str, message:
 
 
 def test_the_contents_of_files_are_checked(folder: Path) -> None:
-    """All at once: a text as a model, an invalid module, and arrays that a model refuses."""
+    """One report covers a text given as a model, an invalid module and mismatched arrays."""
     (folder / "digits.onnx").write_bytes((DIGITS / "digits.onnx").read_bytes())
     images = np.load(DIGITS / "images.npy")
     np.savez(folder / "named.npz", images=images, labels=np.arange(len(images)))
@@ -277,7 +280,7 @@ def test_a_text_has_a_piece_for_each_shard(folder: Path, split: str, count: int)
     assert len(spec_of(write(folder, text.format(count))).shards) == count
     with pytest.raises(
         InputError, match=f": {too_few}"
-    ):  # the number was an argument: no line to name
+    ):  # the count came from an argument, so the error has no line number
         read_job(folder / "x.toml", shards=count + 1)
     file = write(folder, text.format(count + 1))
     assert faults(file) == [f"line 5: {too_few}"]
@@ -309,7 +312,7 @@ def test_a_long_line_is_not_held_whole(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["words/link", "away/en", "words"])
-def test_a_bundle_follows_no_link(folder: Path, name: str) -> None:
+def test_sent_files_may_not_be_symbolic_links(folder: Path, name: str) -> None:
     (folder / "words" / "link").symlink_to("/etc/passwd")
     (folder / "away").symlink_to(folder / "words")
     text = f'kind = "command"\ncommand = ["x"]\nfiles = ["{name}"]\n'
@@ -338,6 +341,7 @@ def test_the_digits_example_is_a_job() -> None:
 
 
 NAMES = st.sampled_from("abcdef")
+"""A strategy for stage names."""
 
 
 @given(st.dictionaries(NAMES, st.lists(NAMES, max_size=3, unique=True), max_size=6))

@@ -1,4 +1,4 @@
-"""The page on jobs: its examples are valid job files, and its tables name every key."""
+"""Tests that the job guide's examples are valid job files and that its tables list every key."""
 
 from __future__ import annotations
 
@@ -14,10 +14,19 @@ from meshd.examples import DIGITS
 from meshd.jobfiles import read
 
 PAGE = (Path(__file__).parents[2] / "docs/guide/jobs.md").read_text(encoding="utf-8")
+"""The text of the job guide."""
+
 EXAMPLES = re.findall(r"```toml\n(.+?)```", PAGE, re.DOTALL)
+"""The TOML examples in the guide."""
+
 KEYS = PAGE.partition("\n## What runs\n")[2].partition("\n## Long work\n")[0]
+"""The sections of the guide that document the keys of a job file."""
+
 ROWS = re.findall(r"^\| (`.+?`) \| (.+) \|$", KEYS, re.MULTILINE)
+"""The table rows in those sections, each as (keys, explanation)."""
+
 RECORDS = (client.Job, client.Stage, client.Limits, client.Placement, client.Region)
+"""The structs whose fields the guide must document."""
 
 
 def test_every_example_is_a_job(tmp_path: Path) -> None:

@@ -1,4 +1,4 @@
-"""A model cut into stages gives the outputs of the whole model, however its tensors are wired."""
+"""Tests that a model split into stages gives the same outputs as the whole model."""
 
 from __future__ import annotations
 
@@ -23,6 +23,8 @@ from meshd.workers.child.onnx import OnnxRunner
 from protocols.errors import InputError
 
 MAGIKA = next(Path(magika.__file__).parent.rglob("model.onnx"))
+"""The path of the pretrained model that ships with the magika package."""
+
 Feed = dict[str, Any]
 
 
@@ -43,9 +45,7 @@ def on_file(read: Callable[..., Any], model: bytes, *arguments: Any) -> Any:
 
 
 def staged(model: bytes, count: int, feed: Feed) -> Feed:
-    """Each stage as a worker runs it: on the input, if it reads it, and on all outputs of the
-    stages that it takes.
-    """
+    """Split a model, run its stages in order as workers would, and return the final outputs."""
     stages = on_file(split_model, model, count)
     assert len(stages) == count
     with TemporaryDirectory() as name:
@@ -61,7 +61,8 @@ def staged(model: bytes, count: int, feed: Feed) -> Feed:
 
 
 def assert_same(model: bytes, count: int, feed: Feed) -> None:
-    whole, parts = run(model, feed), staged(model, count, feed)
+    whole = run(model, feed)
+    parts = staged(model, count, feed)
     assert list(parts) == list(whole)
     for name, value in whole.items():
         np.testing.assert_allclose(parts[name], value, rtol=1e-5, atol=1e-6, err_msg=name)
@@ -82,7 +83,7 @@ def test_magika_in_stages_equals_the_whole_model(count: int) -> None:
 
 @pytest.mark.parametrize("count", [2, 3, 4, 6])
 def test_tensors_may_skip_a_stage(count: int) -> None:
-    """Nine layers; the output of the first is an input of the last and an output of the model."""
+    """The first of nine layers feeds the last operator and is also an output of the model."""
     rng = np.random.default_rng(1)
     weights = [numpy_helper.from_array(rng.random((8, 8), np.float32), f"w{i}") for i in range(9)]
     nodes = []
@@ -107,10 +108,11 @@ def test_cuts_balance_the_work_and_avoid_wide_activations() -> None:
 
 
 def test_the_cuts_are_the_best_of_all() -> None:
-    """Against every pair of cuts of the digits model, with the cost computed plainly."""
+    """The reference is a brute-force search over every pair of cuts in the digits model."""
     path = DIGITS / "digits.onnx"
     graph = read_graph(path)
-    places, count = cut_tensors(graph), len(graph.flop)
+    places = cut_tensors(graph)
+    count = len(graph.flop)
     width = [sum(graph.sizes[name] for name in names) / (25e9 / 8) for names in places]
 
     def slowest(*cuts: int) -> float:
@@ -128,7 +130,7 @@ def test_the_cuts_are_the_best_of_all() -> None:
 @settings(max_examples=40)
 @given(st.data())
 def test_any_graph_of_sums_is_cut_without_changing_it(data: st.DataObject) -> None:
-    """Random wiring: two inputs, skips over stages, outputs made early and read later."""
+    """The random graphs have two inputs, skip connections, and outputs that are read again."""
     names = ["x", "y", "c"]
     nodes = []
     for index in range(data.draw(st.integers(2, 12), "nodes")):

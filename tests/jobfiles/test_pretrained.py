@@ -1,4 +1,4 @@
-"""A pretrained transformer from a model hub, cut into stages by `--split`."""
+"""Tests of `--split` on a pretrained transformer from a model hub."""
 
 from __future__ import annotations
 
@@ -12,12 +12,19 @@ from huggingface_hub.errors import LocalEntryNotFoundError
 from meshd.jobfiles.onnx_split import split_model
 from tests.jobfiles.test_pipeline import assert_same
 
-TEXTS, TOKENS = 4, 32
+TEXTS = 4
+"""The number of texts in the batch."""
+
+TOKENS = 32
+"""The number of tokens in each text."""
 
 
 @pytest.fixture(scope="module")
 def sentence_model() -> Path:
-    """all-MiniLM-L6-v2 (Apache-2.0): six layers and a token embedding, which is half of it."""
+    """Download all-MiniLM-L6-v2 (Apache-2.0), whose token embedding is half of its size.
+
+    The model has six layers.
+    """
     try:
         return Path(hf_hub_download("Xenova/all-MiniLM-L6-v2", "onnx/model.onnx"))
     except LocalEntryNotFoundError as error:

@@ -1,4 +1,4 @@
-"""Probed nodes bid their start times; the best bid wins, and a silent node costs little."""
+"""Tests of auctions: the best bid wins, and a node that does not answer causes little delay."""
 
 from __future__ import annotations
 
@@ -16,11 +16,14 @@ from protocols.job import Bid, Probe
 from protocols.types import MILLISECOND, MINUTE, SECOND, NodeId
 
 T0 = 1_000 * SECOND
+"""The time at which each auction opens."""
+
 WORK = 4 * SECOND
+"""The run time of a typical shard in these tests."""
 
 
 def nodes(count: int, wait_ns: int = SECOND) -> CandidateTable:
-    """Busy nodes, each a millisecond farther than the one before."""
+    """Return a table of `count` busy nodes, each a millisecond farther away than the last."""
     return table_of(
         [
             Candidate(NodeId(f"n{i:03}"), 1, wait_ns, 1.0, i * MILLISECOND, i * MILLISECOND)
@@ -68,7 +71,7 @@ def test_work_is_placed_at_once_where_no_later_bid_could_win() -> None:
     (near, probe), (second, other), *_ = probes
     auctions.on_bid(near, bid_of(probe, 0), T0 + 2 * MILLISECOND)
     (auction,) = auctions.take_results()
-    assert auction.nodes == {0: near}  # by their beacons all others are busy for a second
+    assert auction.nodes == {0: near}  # the other beacons show a wait of one second
     assert {choice.node: choice.chosen for choice in rank_candidates(auction, 0)}[near]
     auctions.on_bid(second, bid_of(other, 9 * SECOND), T0 + 4 * MILLISECOND)
     assert winners(auctions) == [] and len(auctions) == 1  # a third may be free sooner
@@ -106,7 +109,7 @@ def test_a_silent_node_is_skipped_after_the_slowest_round_trip() -> None:
 
 
 def test_a_slot_is_held_for_the_slowest_round_trip_and_no_longer() -> None:
-    """Slots held in vain keep others off: with a longer hold short jobs took a tenth longer."""
+    """Unused reservations block other work: a longer hold slows short jobs by a tenth."""
     probes = Auctioneer(Random(1)).open("job", [Lot(WORK)], nodes(99), T0)
     farthest = max(int(node[1:]) for node, _ in probes)
     assert {probe.hold_ns for _, probe in probes} == {2 * farthest * MILLISECOND}
@@ -118,11 +121,12 @@ def test_a_slot_is_held_for_the_slowest_round_trip_and_no_longer() -> None:
 def test_small_work_gets_the_slots_that_need_no_link_when_links_are_congested(
     queue_ns: int, near: int
 ) -> None:
-    """More shards run there then, and fewer wait for a link."""
+    """Giving the local slots to short shards leaves fewer shards waiting for a link."""
     here, there = (Candidate(NodeId(name), 1, 0, 1.0, 0, 0) for name in ("here", "there"))
     table = table_of([here, there])
     table = table._replace(over=np.array([-1, 0]), queue_ns=np.array([0, queue_ns]))
-    auctions, works = Auctioneer(Random(1)), (8, 10)
+    auctions = Auctioneer(Random(1))
+    works = (8, 10)
     assert auctions.open("job", [Lot(work * SECOND, (), 1) for work in works], table, T0) == []
     assert dict(zip(works, winners(auctions), strict=True))[near] == "here"
 
@@ -160,7 +164,8 @@ def test_better_nodes_are_probed_more_often() -> None:
     table = table_of(
         [Candidate(NodeId(f"n{i:03}"), 1, 1 + i * SECOND // 2, 1.0, 0, 0) for i in range(40)]
     )
-    auctions, count = Auctioneer(Random(1)), [0] * 40
+    auctions = Auctioneer(Random(1))
+    count = [0] * 40
     for number in range(200):
         for node, _ in auctions.open("job", [Lot(WORK)], table, T0 + number):
             count[int(node[1:])] += 1
@@ -183,11 +188,11 @@ def test_auctions_and_their_probes_are_bounded(monkeypatch: pytest.MonkeyPatch) 
     for _ in range(2):
         assert len(auctions.open("job", [Lot(WORK)] * 99, nodes(168), T0)) == PROBES_MAX
     assert auctions.open("job", [Lot(WORK)], nodes(168), T0) == []
-    assert winners(auctions) == ["n000"]  # by what beacons say
+    assert winners(auctions) == ["n000"]  # placed from beacons alone
 
 
 def test_a_second_shard_of_a_job_goes_where_it_ends_first() -> None:
-    """The shard just placed counts once in the wait of its node."""
+    """A shard that has just been placed is counted exactly once in its node's wait."""
     near = Candidate(NodeId("near"), 1, MILLISECOND, 1.0, MILLISECOND, 0)
     late = Candidate(NodeId("late"), 1, 800 * MILLISECOND, 1.0, 2 * MILLISECOND, 0)
     auctions = Auctioneer(Random(1))
@@ -208,7 +213,7 @@ def test_a_second_shard_of_a_job_goes_where_it_ends_first() -> None:
 
 @pytest.mark.parametrize(("queue_ns", "short"), [(0, "slow"), (4 * SECOND, "fast")])
 def test_a_short_shard_leaves_the_fast_node_to_a_long_one(queue_ns: int, short: str) -> None:
-    """The job ends with its long shard. Where links are busy no shard has time to spare."""
+    """The short shard has slack because the job waits for the long one, unless links are busy."""
     candidates = [Candidate(NodeId(f"fast{i}"), 1, SECOND, 2.0, 0, 0) for i in range(9)]
     candidates += [Candidate(NodeId(f"slow{i}"), 1, SECOND, 0.5, 0, 0) for i in range(9)]
     auctions = Auctioneer(Random(1))

@@ -1,4 +1,4 @@
-"""Candidates cached from one second to the next equal those assessed anew."""
+"""Tests that the candidates cached by `LoadTable` always equal freshly assessed ones."""
 
 from __future__ import annotations
 
@@ -17,6 +17,8 @@ from protocols.types import MILLISECOND, SECOND, Instant, NodeId
 from tests.jobs.test_coordinator import NODES, T0, CoordinatorHarness
 
 KIND = "command"
+"""The kind of work that every node in these tests accepts."""
+
 A, *OTHERS = NODES
 
 waits = st.integers(0, 9 * SECOND)
@@ -31,12 +33,12 @@ beacons = st.builds(
     powers,
 )
 events = st.one_of(
-    st.tuples(st.just("learn"), beacons, st.integers(0, 30)),
-    st.tuples(st.just("foretell"), st.none() | beacons),
-    st.tuples(st.just("hear"), waits),
+    st.tuples(st.just("beacon"), beacons, st.integers(0, 30)),
+    st.tuples(st.just("idle"), st.none() | beacons),
+    st.tuples(st.just("bid"), waits),
     st.tuples(st.just("sent"), st.integers(0, 3), waits),
     st.tuples(st.just("ended"), st.integers(0, 3)),
-    st.tuples(st.sampled_from(["distrust", "blame", "bar", "nothing"])),
+    st.tuples(st.sampled_from(["suspend", "penalize", "exclude", "nothing"])),
 )
 steps = st.lists(
     st.tuples(st.sampled_from(OTHERS), events, st.integers(SECOND, 40 * SECOND)), max_size=12
@@ -45,21 +47,21 @@ steps = st.lists(
 
 def apply_event(loads: LoadTable, node: NodeId, event: tuple[object, ...], now: Instant) -> None:
     match event:
-        case ("learn", Beacon() as beacon, int(age)):
+        case ("beacon", Beacon() as beacon, int(age)):
             loads.on_beacon(node, beacon, now - age * SECOND)
-        case ("foretell", (Beacon() | None) as beacon):
+        case ("idle", (Beacon() | None) as beacon):
             loads.set_idle_beacon(node, beacon, now)
-        case ("hear", int(free_ns)):
+        case ("bid", int(free_ns)):
             loads.on_bid(node, Bid(1, "ok", (free_ns,), 1.0), now)
         case ("sent", shard, int(estimate_ns)):
             loads.on_sent(node, shard, estimate_ns, now)
         case ("ended", shard):
             loads.on_ended(node, shard)
-        case ("distrust",):
+        case ("suspend",):
             loads.suspend(node, now)
-        case ("blame",):
+        case ("penalize",):
             loads.penalize(node, now)
-        case ("bar",):
+        case ("exclude",):
             loads.exclude(node)
 
 
@@ -67,7 +69,8 @@ def apply_event(loads: LoadTable, node: NodeId, event: tuple[object, ...], now: 
 def test_cached_candidates_equal_those_assessed_anew(
     steps: list[tuple[NodeId, tuple[object, ...], int]],
 ) -> None:
-    loads, now = CoordinatorHarness().loads, T0
+    loads = CoordinatorHarness().loads
+    now = T0
     for node, event, later_ns in steps:
         apply_event(loads, node, event, now)
         now += later_ns

@@ -1,4 +1,4 @@
-"""Cached candidate columns equal columns built anew."""
+"""Tests that incrementally updated candidate tables equal tables built from scratch."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from protocols.record import Power
 from protocols.types import SECOND, NodeId
 
 NAMES = [NodeId(f"n{number}") for number in range(12)]
+"""The node ids from which generated candidates are sampled."""
 
 any_candidate = st.builds(
     Candidate,

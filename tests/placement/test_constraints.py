@@ -1,4 +1,4 @@
-"""Placement constraints of jobs, checked against orbits and what nodes publish."""
+"""Tests of placement constraints, checked against orbits and the data that nodes publish."""
 
 from __future__ import annotations
 
@@ -25,8 +25,16 @@ from protocols.types import MINUTE, SECOND, JobId, NodeId
 from tests.trust.trust_policies import Authority
 
 NOON = parse_time("2026-03-20T12:00:00Z")
+"""The start of the contact plan, on the day of an equinox."""
+
 LONDON = RegionSpec(51.5, -0.1, 1_500.0)
-ONE, TWO = NodeId("one"), NodeId("two")
+"""The region within 1,500 km of London."""
+
+ONE = NodeId("one")
+"""The operator of the nodes at even sites."""
+
+TWO = NodeId("two")
+"""The operator of the nodes at odd sites."""
 
 
 @pytest.fixture(scope="module")
@@ -36,11 +44,12 @@ def plan() -> ContactPlan:
 
 
 def router_of(plan: ContactPlan) -> Router:
-    """A router with a node at every site; odd sites belong to operator TWO and have a GPU."""
+    """Return a router with a node at every site. Odd sites have operator TWO and a GPU."""
     router = Router(NodeId("n0"))
     router.handle(PlanLoaded(plan), NOON)
     for site, name in enumerate(plan.names):
-        node, odd = NodeId(f"n{site}"), site % 2 == 1
+        node = NodeId(f"n{site}")
+        odd = site % 2 == 1
         certificate = Authority(TWO if odd else ONE).certify(node)
         presence = Presence(
             name, name, (), None, certificate, ("gpu", "warm") if odd else ("warm",)
@@ -88,7 +97,7 @@ def test_constraints_on_labels_operator_and_nodes(
 
 
 def test_over_a_region_for_the_whole_run(plan: ContactPlan) -> None:
-    """Against the angle between satellite and city at every second of the run."""
+    """The reference is the angle between satellite and city at every second of the run."""
     assert plan.trajectory is not None
     seen = Counter[int]()
     for begin in range(NOON, NOON + 20 * MINUTE, 2 * MINUTE):
@@ -109,7 +118,8 @@ def test_in_sunlight_for_the_whole_run(plan: ContactPlan) -> None:
     assert plan.trajectory is not None
     lit = np.full(66, True)
     for at in range(NOON, NOON + 10 * MINUTE, SECOND):
-        sun, positions = sun_direction(np.array([at]))[0], plan.trajectory.positions_km(at)[:66]
+        sun = sun_direction(np.array([at]))[0]
+        positions = plan.trajectory.positions_km(at)[:66]
         aside = np.linalg.norm(np.cross(positions, sun), axis=1)
         lit &= (positions @ sun > 0) | (aside > 6_378.137)
     sites = allowed(plan, request_for(PlacementSpec(sunlit=True), estimate_s=599.0))
@@ -126,7 +136,8 @@ def test_the_heaviest_shard_must_stay_in_sunlight_too(plan: ContactPlan) -> None
 
 
 def test_a_reason_states_when_a_satellite_enters_and_leaves_the_region(plan: ContactPlan) -> None:
-    candidates, conditions = all_candidates(plan), PlacementConstraints(router_of(plan))
+    candidates = all_candidates(plan)
+    conditions = PlacementConstraints(router_of(plan))
     request = request_for(PlacementSpec(region=LONDON), estimate_s=900.0)
     reasons = set(conditions.reasons(request, candidates, NOON).values())
     assert "it is not over the region" in reasons

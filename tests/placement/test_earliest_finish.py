@@ -1,4 +1,4 @@
-"""Placement gives each shard to the node that finishes it first: as good as trying all."""
+"""Tests that earliest-finish placement matches a brute-force search and makes use of slack."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ from protocols.record import Power
 from protocols.types import NodeId
 
 NAMES = [NodeId(letter) for letter in "ABCD"]
+"""The node ids of the generated candidates."""
+
 ESTIMATE = 100
+"""The run time of every shard at speed 1, in nanoseconds."""
 
 
 def place(
@@ -26,7 +29,7 @@ def place(
     candidates: Sequence[Candidate],
     declined: dict[int, tuple[NodeId, ...]] | None = None,
 ) -> list[tuple[int, NodeId]]:
-    """Each shard with its node, without those that no node takes."""
+    """Place the shards and return (shard, node) pairs, omitting shards that no node takes."""
     table = table_of(candidates)
     places = from_beacons(table, len(shards))
     placed = []
@@ -51,15 +54,15 @@ candidate_lists = st.lists(
     ),
     max_size=4,
 ).map(
-    lambda drawn: [
+    lambda samples: [
         Candidate(name, c.slots, c.wait_ns, c.speed, c.to_ns, c.back_ns)
-        for name, c in zip(NAMES, drawn, strict=False)
+        for name, c in zip(NAMES, samples, strict=False)
     ]
 )
 
 
 def finishes(candidate: Candidate, shards: int) -> list[int]:
-    """When the results of so many shards on one node are at the sink, by the definition."""
+    """Compute directly when each result reaches the sink if one node runs `shards` shards."""
     slots = [max(3 * candidate.to_ns, candidate.wait_ns)] * candidate.slots
     ends = []
     for _ in range(shards):
@@ -89,7 +92,7 @@ def test_placement_equals_brute_force(candidates: list[Candidate], shards: int) 
     placed_ends = finish_of(Counter(node for _, node in placed), candidates)
     choices = combinations_with_replacement([candidate.node for candidate in usable], shards)
     best = min(finish_of(Counter(choice), candidates) for choice in choices)
-    # Not only the last result is as early as possible: each one is.
+    # Every result arrives as early as possible, not just the last one.
     assert placed_ends == best
 
 
@@ -142,12 +145,17 @@ def test_a_node_that_declined_gets_no_offer() -> None:
 
 
 FAST = Candidate(NodeId("fast"), 1, 0, 2.0, 0, 0)
+"""An idle node with twice the normal speed."""
+
 SLOW = Candidate(NodeId("slow"), 1, 0, 0.5, 0, 0)
+"""An idle node with half the normal speed."""
+
 FULL = Candidate(NodeId("full"), 98, 10_000, 1.0, 0, 0)
+"""A node with many busy slots, which makes the overall utilization high."""
 
 
 def chosen_node(candidates: Sequence[Candidate], last_ns: int) -> NodeId:
-    """The node that gets work of 100 ns whose job waits for another result until `last_ns`."""
+    """Return the node chosen for a 100 ns shard whose job cannot finish before `last_ns`."""
     places = from_beacons(table := with_energy_cost(table_of(candidates), ESTIMATE, 0), 1)
     row = places.assign(ESTIMATE, places.ends_ns(ESTIMATE), last_ns=last_ns)
     assert row is not None
@@ -160,12 +168,12 @@ def test_work_with_slack_leaves_the_fast_node_to_others(last_ns: int, node: str)
 
 
 def test_the_fast_node_is_chosen_where_many_are_idle() -> None:
-    """An estimate may be wrong, and then the job would wait for the slow node."""
+    """Fast slots are plentiful, so it is not worth risking a wrong estimate on the slow node."""
     assert chosen_node([FAST, SLOW], 250) == "fast"
 
 
 def test_work_with_slack_runs_in_sunlight() -> None:
-    spent = Power(10, 333)  # in the dark, work costs as much more as 0.4 of it
+    spent = Power(10, 333)  # at this charge, the eclipse penalty is 0.4 of the work
     lit = SLOW._replace(power=spent)
     dark = lit._replace(node=NodeId("dark"), light=SunlightProfile((), (0.0,)))
     assert chosen_node([FAST, dark], 400) == "fast"

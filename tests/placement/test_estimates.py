@@ -23,8 +23,9 @@ def test_an_estimate_is_corrected_for_its_own_kind_of_work_alone() -> None:
 
 
 def test_an_estimate_weighs_as_much_as_it_has_predicted_before() -> None:
-    """Two kinds of work with the same runtimes: exact estimates for one, random for the other."""
-    estimates, rng = RuntimeEstimates(), Random(1)
+    """Two kinds of work have the same run times, but one has exact claims and one random ones."""
+    estimates = RuntimeEstimates()
+    rng = Random(1)
     for _ in range(200):
         took_ns = round(rng.lognormvariate(0.0, 0.5) * SECOND)
         estimates.learn("known", took_ns, took_ns)
@@ -36,8 +37,9 @@ def test_an_estimate_weighs_as_much_as_it_has_predicted_before() -> None:
 
 
 def test_estimates_stay_within_the_measured_runtimes() -> None:
-    """An estimate of hours would have the shard declined for want of power."""
-    estimates, rng = RuntimeEstimates(), Random(2)
+    """An estimate of several hours would make nodes decline the shard for lack of power."""
+    estimates = RuntimeEstimates()
+    rng = Random(2)
     for _ in range(200):
         took_ns = rng.choice((5 * MILLISECOND, 60 * SECOND))
         estimates.learn("mixed", SECOND, took_ns)

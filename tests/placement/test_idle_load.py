@@ -1,4 +1,4 @@
-"""A node whose load is the idle load in the roster publishes no beacon and still gets work."""
+"""Tests that a node at the idle load listed in the roster sends no beacons and still gets work."""
 
 from __future__ import annotations
 
@@ -13,13 +13,18 @@ from tests.jobs.test_coordinator import CoordinatorHarness
 from tests.jobs.test_shard_runner import make_runner, offer
 
 T0 = 1_000 * SECOND
+"""The time at which each test starts."""
+
 A, B, C, D = (NodeId(letter) for letter in "ABCD")
 IDLE = Beacon(1, 0, 0, 0, 1.0, ("command",))
+"""The load of an idle node with one slot."""
+
 LATER = T0 + HOUR
+"""A time at which every beacon from `T0` is stale."""
 
 
 def harness_with_roster() -> CoordinatorHarness:
-    """The roster lists B and C as idle; B, C and D have sent a beacon at T0."""
+    """Return a harness whose roster lists B and C as idle. B, C and D sent beacons at T0."""
     harness = CoordinatorHarness()
     harness.loads.load_roster(Roster("digest", {}, {}, {B: (IDLE, 0), C: (IDLE, 0)}))
     return harness
@@ -47,7 +52,7 @@ def test_a_changed_load_is_published_and_so_is_the_return_to_idle() -> None:
     runner.on_offer(B, offer(), LATER)
     (busy,) = runner.beacon(LATER)
     assert busy.body.running == 1  # type: ignore[union-attr]
-    assert runner.beacon(LATER + 10 * SECOND) == [busy]  # every 10 s, as long as it lasts
+    assert runner.beacon(LATER + 10 * SECOND) == [busy]  # repeated every 10 s while busy
     runner.held.clear()
     assert runner.beacon(LATER + 11 * SECOND) == [idle]
     assert runner.beacon(LATER + 21 * SECOND) == []
@@ -65,7 +70,7 @@ def test_beacons_keep_their_minimum_interval_after_silence() -> None:
 
 
 def test_no_beacon_outlives_the_next() -> None:
-    """Else a node that missed the newer beacon would spread the older again."""
+    """A node that missed the newer beacon would otherwise spread the older one again."""
     runner = make_runner()
     (slow,) = runner.beacon(T0, BEACON_GAP_MAX_NS)
     runner.on_offer(B, offer(), T0 + SECOND)

@@ -1,4 +1,4 @@
-"""Which nodes get work, by their beacons, their room and their work policy."""
+"""Tests of how a node's beacon, queue capacity and work policy limit the work that it gets."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from protocols.types import SECOND, NodeId
 from tests.trust.trust_policies import open_trust
 
 T0 = 1_000 * SECOND
+"""The time at which beacons are published."""
 
 
 def candidate(node: str, room: int, slots: int = 1) -> Candidate:

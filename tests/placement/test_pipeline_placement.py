@@ -1,4 +1,4 @@
-"""A pipeline gets the nodes whose result reaches the sink first: as good as trying all."""
+"""Tests that pipeline placement finds the earliest finish, compared with a brute-force search."""
 
 from __future__ import annotations
 
@@ -14,8 +14,11 @@ from meshd.placement.request import Lot
 from protocols.types import NodeId
 
 NAMES = [NodeId(letter) for letter in "ABCD"]
+"""The node ids of the generated candidates."""
 
 TRIPS = st.integers(0, 50)
+"""A strategy for one-way delays, in nanoseconds."""
+
 candidates = st.lists(
     st.tuples(
         st.integers(0, 300),
@@ -25,26 +28,26 @@ candidates = st.lists(
     ),
     min_size=1,
     max_size=4,
-)  # wait, speed, trip there, trip to the sink
+)  # wait, speed, delay to the node, delay to the sink
 
 
-def candidates_from(drawn: list[tuple[int, float, int, int]]) -> list[Candidate]:
-    return [Candidate(NAMES[i], 9, w, s, to, back) for i, (w, s, to, back) in enumerate(drawn)]
+def candidates_from(samples: list[tuple[int, float, int, int]]) -> list[Candidate]:
+    return [Candidate(NAMES[i], 9, w, s, to, back) for i, (w, s, to, back) in enumerate(samples)]
 
 
 @given(candidates, st.lists(st.integers(1, 200), min_size=1, max_size=4), st.data())
 @settings(deadline=None)
 def test_a_pipeline_ends_as_early_as_by_trying_all_nodes_for_all_shards(
-    drawn: list[tuple[int, float, int, int]], works: list[int], data: st.DataObject
+    samples: list[tuple[int, float, int, int]], works: list[int], data: st.DataObject
 ) -> None:
-    count = len(drawn)
+    count = len(samples)
     flat = st.lists(st.integers(0, 400), min_size=count * count, max_size=count * count)
     gaps = np.array(data.draw(flat), np.int64).reshape(count, count)
 
     def transfer_ns(row: int, size_bytes: int) -> Longs:
         return gaps[row]
 
-    table = table_of(candidates_from(drawn))
+    table = table_of(candidates_from(samples))
     lots = [Lot(work, gang=0) for work in works]
     rounds = list(
         place_pipelines(from_beacons(table, 9), lots, range(len(lots)), lambda _: [], transfer_ns)
@@ -58,7 +61,7 @@ def test_a_pipeline_ends_as_early_as_by_trying_all_nodes_for_all_shards(
             start = max(input_at, int(table.ready_ns[row]), int(table.wait_ns[row]))
             at = start + round(work / float(table.speed[row]))
         best = min(best, at + int(table.after_ns[rows[-1]]))
-    assert last is not None and abs(int(ends[last]) - best) <= len(works)  # halves, rounded
+    assert last is not None and abs(int(ends[last]) - best) <= len(works)  # rounding error
 
 
 def test_a_pipeline_without_a_node_for_one_shard_is_not_placed() -> None:

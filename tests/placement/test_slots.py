@@ -1,4 +1,4 @@
-"""A node predicts when its slots are free, to the nanosecond where estimates are exact."""
+"""Tests of `SlotSchedule`: start order, fairness, predicted free times and work stealing."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from meshd.placement.slots import SlotSchedule, SlotTask
 from protocols.types import SECOND
 
 T0 = 1_000 * SECOND
+"""The time at which each schedule starts its first tasks."""
 
 
 def schedule_with(slots: int, works: list[int]) -> SlotSchedule[int]:
@@ -26,7 +27,8 @@ def schedule_with(slots: int, works: list[int]) -> SlotSchedule[int]:
 @given(st.integers(1, 4), st.lists(st.integers(1, 50), max_size=9))
 def test_slots_are_free_when_predicted_if_estimates_are_exact(slots: int, works: list[int]) -> None:
     predicted = schedule_with(slots, works).free_ns(T0)
-    schedule, now = schedule_with(slots, works), 0
+    schedule = schedule_with(slots, works)
+    now = 0
     ends = [(work, key) for key, work in enumerate(works[:slots])]
     heapq.heapify(ends)
     free = [0] * (slots - len(ends))
@@ -100,7 +102,7 @@ def test_work_whose_inputs_take_long_is_not_stealable() -> None:
 
 
 def test_owners_share_a_single_slot_equally_after_a_few_turns() -> None:
-    """An owner of thirty shards does not block another until nearly all are done."""
+    """A tenant with thirty queued shards must not starve a tenant that arrives later."""
     schedule: SlotSchedule[str] = SlotSchedule(1)
     for number in range(30):
         schedule.add(f"a{number}", SlotTask("a", 5, SECOND, ready=True))

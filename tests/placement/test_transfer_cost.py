@@ -1,4 +1,4 @@
-"""A node's own links carry inputs one after the other, and placement accounts for it."""
+"""Tests that placement accounts for inputs queueing on the coordinator's own links."""
 
 from __future__ import annotations
 
@@ -16,16 +16,32 @@ from protocols.record import Presence
 from protocols.types import MILLISECOND, MINUTE, SECOND, Cid, NodeId
 
 T0 = 1_000 * SECOND
-ME, LEFT, BEYOND, RIGHT = (NodeId(letter) for letter in "ABCD")
+"""The start of the contact plan."""
+
+ME = NodeId("A")
+"""The coordinator, which holds the inputs."""
+
+LEFT = NodeId("B")
+"""A neighbour of the coordinator."""
+
+BEYOND = NodeId("C")
+"""A node that the coordinator reaches through `LEFT`."""
+
+RIGHT = NodeId("D")
+"""The coordinator's other neighbour."""
+
 GIGABYTE = 10**9
+"""The size of each shard's input, in bytes."""
+
 HAUL_NS = 8 * SECOND // 10
 """Transfer time of a gigabyte over a link of the plan's 10 Gb/s."""
 
 INPUT = Cid("input")
+"""The CID of an input blob."""
 
 
 def transfer_costs() -> TransferCosts:
-    """A is in the middle: B and behind it C on one side, D on the other."""
+    """Return the transfer costs of node A in the line topology C - B - A - D."""
     pairs = ((0, 1), (1, 2), (0, 3))
     contacts = [(a, b, T0, T0 + 10 * MINUTE) for a, b in pairs]
     plan = plan_from_contacts(["satellite"] * 4, contacts, MILLISECOND)
@@ -37,13 +53,14 @@ def transfer_costs() -> TransferCosts:
 
 
 def place_shards(costs: TransferCosts, shards: int) -> list[NodeId]:
-    """The nodes of shards that take a second and a gigabyte of input each."""
+    """Place shards of one second and one gigabyte of input each, and return their nodes."""
     candidates = [
         Candidate(node, 9, 0, 1.0, trip * MILLISECOND, trip * MILLISECOND)
         for node, trip in ((LEFT, 1), (RIGHT, 1), (BEYOND, 2))
     ]
     table = costs.with_link_costs(table_of(candidates), T0)
-    slots, nodes = from_beacons(table, shards), list[NodeId]()
+    slots = from_beacons(table, shards)
+    nodes = list[NodeId]()
     for _ in range(shards):
         ends = slots.ends_ns(SECOND, (), GIGABYTE)
         row = slots.assign(SECOND, ends, GIGABYTE)

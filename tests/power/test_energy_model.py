@@ -25,6 +25,7 @@ from protocols.types import HOUR, MINUTE, SECOND
 
 crafts = st.sampled_from(list(SPACECRAFT.values()))
 AI1 = SPACECRAFT["ai1"]
+"""The built-in model of the SpaceX AI1 satellite."""
 
 
 @given(
@@ -74,7 +75,7 @@ def test_a_period_may_be_split_anywhere() -> None:
 
 
 def test_radiators_emit_what_their_makers_state() -> None:
-    # Both sides of a square metre, less the infrared of the Earth: 875 W at 40 C, 1,151 W at 60 C.
+    # Net of the Earth's infrared, a two-sided square metre emits 875 W at 40 C and 1,151 W at 60 C.
     panel = Spacecraft("panel", 0, 0, 0, 0, radiator_m2=2, heat_capacity_j_k=1)
     for celsius, watts in ((40, 875), (60, 1151)):
         radiated_w = (
@@ -82,7 +83,7 @@ def test_radiators_emit_what_their_makers_state() -> None:
         )
         assert radiated_w == pytest.approx(watts, abs=15)
     assert pytest.approx(237) == EARTH_INFRARED_W_M2
-    # AI1's 120 kW over 110 m2: 48 C without the infrared of the Earth.
+    # AI1 radiates 120 kW from 110 m2 at 48 C, ignoring the Earth's infrared.
     assert (120e3 / AI1.radiance_w_k4) ** 0.25 - 273.15 == pytest.approx(48, abs=1)
 
 
@@ -96,7 +97,8 @@ def test_a_hundred_kilowatts_of_excess_heat_warm_by_three_kelvin_a_minute() -> N
 
 
 def test_the_lowest_charge_is_at_the_end_of_the_night_after_the_work() -> None:
-    craft, sun = SPACECRAFT["bench"], SimulatedSun(60 * SECOND, 20 * SECOND)
+    craft = SPACECRAFT["bench"]
+    sun = SimulatedSun(60 * SECOND, 20 * SECOND)
     full = PowerState(25 * SECOND, craft.battery_j, 300.0)
     idle = worst_case(craft, full, (), sun)
     assert idle.charge_j == pytest.approx(craft.battery_j - 20 * craft.bus_w / craft.efficiency)
@@ -109,7 +111,8 @@ def test_the_lowest_charge_is_at_the_end_of_the_night_after_the_work() -> None:
 
 
 def test_simulation_steps_end_at_changes() -> None:
-    craft, sun = SPACECRAFT["bench"], SimulatedSun(60 * SECOND, 20 * SECOND)
+    craft = SPACECRAFT["bench"]
+    sun = SimulatedSun(60 * SECOND, 20 * SECOND)
     state = PowerState(0, craft.battery_j, 300.0)
     ends = [p.state.at for p in simulate(craft, state, [PowerLoad(5, 30 * SECOND)], sun, MINUTE)]
     assert ends == [20 * SECOND, 30 * SECOND, 60 * SECOND]
@@ -117,5 +120,5 @@ def test_simulation_steps_end_at_changes() -> None:
 
 def test_an_unknown_spacecraft_is_refused_with_the_known_names() -> None:
     assert spacecraft_named("none") is None
-    with pytest.raises(InputError, match=r"'cubsat'; there are none, odc, ai1, cubesat, bench"):
+    with pytest.raises(InputError, match=r"'cubsat'; choose from none, odc, ai1, cubesat, bench"):
         spacecraft_named("cubsat")

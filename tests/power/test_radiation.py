@@ -1,4 +1,4 @@
-"""The radiation model, against the measured anomaly and the Poisson distribution."""
+"""Tests of the radiation model against the measured anomaly and the Poisson distribution."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def plan() -> ContactPlan:
 
 
 def ground_point(plan: ContactPlan, site: int, at: int) -> tuple[float, float]:
-    """Latitude and longitude below a satellite, on a sphere, in degrees."""
+    """Return the latitude and longitude below a satellite, in degrees, on a spherical Earth."""
     assert plan.trajectory is not None
     x, y, z = plan.trajectory.position_km(site, at)
     turned = math.degrees(math.atan2(y, x) - float(gmst_rad(np.array(at))))
@@ -30,7 +30,7 @@ def ground_point(plan: ContactPlan, site: int, at: int) -> tuple[float, float]:
 
 
 def test_the_anomaly_is_where_instruments_are_switched_off(plan: ContactPlan) -> None:
-    """Well within the boundary of Fermi's burst monitor, and not beyond it."""
+    """The anomaly covers the core of the area where Fermi's burst monitor is off, and no more."""
     inside = outside = 0
     for at in range(plan.start, plan.end, 5 * MINUTE):
         for site in range(200):

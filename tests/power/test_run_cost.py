@@ -1,4 +1,4 @@
-"""Soft costs of a run: darkness, an empty battery and heat."""
+"""Tests of the placement penalties for eclipse, an empty battery and heat."""
 
 from __future__ import annotations
 
@@ -11,14 +11,16 @@ from protocols.record import Power
 from protocols.types import SECOND
 
 RUN = (0, 10 * SECOND)
+"""The start and end times of a ten-second run."""
+
 NIGHTS = SunlightProfile(tuple(ten * 10 * SECOND for ten in range(1, 5)), (0.0, 1.0, 0.0, 1.0, 0.0))
-"""Nights and days of ten seconds each, a night first."""
+"""A sunlight profile that alternates every ten seconds, starting in the dark."""
 
 
 def cost_ns(
     power: Power, light: SunlightProfile, begin: int, finish: int, speed: float = 1.0
 ) -> int:
-    """The cost of one run, beside another in a table as wide as that of a long plan."""
+    """Return the penalty of one run, computed next to a longer profile to exercise padding."""
     rows = [
         np.array([value, value]) for value in (power.charge, power.temperature_k, begin, finish)
     ]
@@ -33,7 +35,7 @@ def cost_ns(
     [
         (Power(15, 333), 2),  # 0.2 of the work
         (Power(10, 333), 4),  # 0.2 x (1 + 20 x 0.05)
-        (Power(1, 333), 2 * 3.8 + 30),  # and three times the run, within a hundredth of the floor
+        (Power(1, 333), 2 * 3.8 + 30),  # plus three times the run, within 1% of the floor
         (Power(15, 340), 2 + 10),  # another run's length for 7 K above 333
     ],
 )

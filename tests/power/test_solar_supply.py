@@ -1,4 +1,4 @@
-"""A solar-powered node waits for sunlight, and its battery never reaches the floor."""
+"""Tests that a solar-powered node waits for sunlight and keeps its battery above the floor."""
 
 from __future__ import annotations
 
@@ -12,9 +12,22 @@ from meshd.power.sunlight import ALWAYS_SUNLIT, NEVER_SUNLIT, SimulatedSun
 from protocols.types import HOUR, MINUTE, SECOND
 
 BENCH = SPACECRAFT["bench"]
+"""The test bench spacecraft, whose battery drains within seconds."""
+
 SUN = SimulatedSun(60 * SECOND, 20 * SECOND)
-DAWN, DUSK = 20 * SECOND, 60 * SECOND
-CUBESAT, NIGHTS = SPACECRAFT["cubesat"], SimulatedSun(95 * MINUTE, 36 * MINUTE)
+"""A lamp that is off for the first 20 s of each minute."""
+
+DAWN = 20 * SECOND
+"""The time at which `SUN` first turns on."""
+
+DUSK = 60 * SECOND
+"""The time at which `SUN` next turns off."""
+
+CUBESAT = SPACECRAFT["cubesat"]
+"""The built-in model of a 6U CubeSat."""
+
+NIGHTS = SimulatedSun(95 * MINUTE, 36 * MINUTE)
+"""The sunlight of a low orbit: an eclipse of 36 minutes in every 95."""
 
 
 def bench_supply(slots: int = 1) -> SolarSupply:
@@ -37,7 +50,7 @@ def test_a_shard_that_would_drain_the_battery_waits_for_the_sun() -> None:
     assert solar.shortage == "low-charge"
     dawn = DUSK + 20 * SECOND
     assert solar.over_budget(dawn) == ()
-    assert solar.begin("a", 30 * SECOND, dawn) == 0.9  # so long a run at full speed would overheat
+    assert solar.begin("a", 30 * SECOND, dawn) == 0.9  # at full speed, this run would overheat
 
 
 def test_a_short_shard_overtakes_a_waiting_long_one() -> None:
@@ -61,7 +74,8 @@ def test_a_run_that_takes_longer_than_planned_ends_above_the_floor() -> None:
     solar = bench_supply()
     solar.at(DAWN)
     solar.begin("a", SECOND, DUSK)
-    now, stopped = DUSK, False
+    now = DUSK
+    stopped = False
     while not stopped:
         at = solar.next_deadline()
         assert at is not None and at >= now
@@ -108,7 +122,9 @@ def test_under_random_load_a_battery_stays_above_its_floor(name: str) -> None:
     craft = SPACECRAFT[name]
     light = SUN if name == "bench" else NIGHTS
     rng = random.Random(name)
-    solar, now, running = SolarSupply(craft, 3, lambda: light), 40 * MINUTE, list[str]()
+    solar = SolarSupply(craft, 3, lambda: light)
+    now = 40 * MINUTE
+    running = list[str]()
     unit = SECOND if name == "bench" else MINUTE
     low = hot = waited = 0.0
     start = solar.at(now).charge_j
@@ -148,6 +164,7 @@ def test_after_a_restart_the_charge_is_not_overestimated() -> None:
     crash = begin + MINUTE - 1
     after = SolarSupply(CUBESAT, 1, lambda: NIGHTS)
     after.restore(row, crash)
-    restored, actual = after.at(crash), before.at(crash)
+    restored = after.at(crash)
+    actual = before.at(crash)
     assert restored.charge_j < actual.charge_j and restored.temperature_k >= actual.temperature_k
     assert restored.charge_j > CUBESAT.floor_j

@@ -1,4 +1,4 @@
-"""Eclipses, against spherical trigonometry and the seasons of real orbits."""
+"""Tests of eclipse prediction against spherical trigonometry and the seasons of real orbits."""
 
 from __future__ import annotations
 
@@ -28,8 +28,11 @@ from meshd.sky.timescale import DAY, FloatArray
 from protocols.types import MINUTE, SECOND
 
 NOON = parse_time("2026-03-20T12:00:00Z")
+"""The start of the contact plans, on the day of an equinox."""
 
 HEIGHTS_KM = (500, 550, 650, 1000, 1400, 2000)
+"""The orbit altitudes that the columns of `FRACTIONS` refer to."""
+
 FRACTIONS = {
     # Share of an orbit in a cylindrical shadow, by the Sun's elevation over its plane (degrees):
     # acos(sqrt(h^2 + 2 R h) / ((R + h) cos beta)) / pi.
@@ -39,6 +42,7 @@ FRACTIONS = {
     60: (0.2307, 0.2147, 0.1825, 0, 0, 0),
     65: (0.1537, 0.1249, 0.0353, 0, 0, 0),
 }
+"""The expected fraction of an orbit spent in eclipse, by beta angle and then by altitude."""
 
 
 def motion_rad_s(height_km: float) -> float:
@@ -46,7 +50,7 @@ def motion_rad_s(height_km: float) -> float:
 
 
 def plan_of(height_km: float, beta_deg: float, minutes: int = 250) -> ContactPlan:
-    """One satellite on a circle, with the Sun `beta_deg` above its plane."""
+    """Return a plan with one satellite in a circular orbit, the Sun `beta_deg` above its plane."""
     sun = sun_direction(np.array([NOON]))[0]
     side = np.cross(sun, (0.0, 0.0, 1.0))
     side /= np.linalg.norm(side)
@@ -54,7 +58,8 @@ def plan_of(height_km: float, beta_deg: float, minutes: int = 250) -> ContactPla
     ahead = math.cos(beta) * sun + math.sin(beta) * np.cross(side, sun)
     first = NOON - 30 * SECOND
     t = (np.arange(2 * minutes + 3) * 30.0)[:, None]
-    rate, radius = motion_rad_s(height_km), EARTH_RADIUS_KM + height_km
+    rate = motion_rad_s(height_km)
+    radius = EARTH_RADIUS_KM + height_km
     u = rate * t
     places = radius * (np.cos(u) * ahead + np.sin(u) * side)
     speeds = radius * rate * (np.cos(u) * side - np.sin(u) * ahead)
@@ -64,7 +69,7 @@ def plan_of(height_km: float, beta_deg: float, minutes: int = 250) -> ContactPla
 
 
 def nights(spans: SunlightProfile) -> list[int]:
-    """The length of each night, from dusk to dawn."""
+    """Return the duration of each eclipse in a sunlight profile."""
     ends = zip(spans.changes, spans.changes[1:], spans.shares[1:], strict=False)
     return [end - begin for begin, end, seen in ends if not seen]
 
@@ -75,7 +80,7 @@ def test_eclipses_against_spherical_trigonometry(beta: int) -> None:
         lengths = nights(sunlight(plan_of(height, beta), 0))
         period_ns = 2 * math.pi / motion_rad_s(height) * SECOND
         assert bool(lengths) == (expected > 0)
-        # The first eclipse alone: the Sun moves by 0.07 degrees in an orbit.
+        # Compare only the first eclipse, because the Sun moves 0.07 degrees per orbit.
         assert sum(lengths[:1]) / period_ns == pytest.approx(expected, abs=2e-3)
 
 
@@ -92,8 +97,10 @@ def test_the_penumbra_is_crossed_in_eight_and_a_half_seconds() -> None:
 
 
 def test_sunlight_is_extrapolated_beyond_the_plan() -> None:
-    short, long = plan_of(550, 20, minutes=40), plan_of(550, 20, minutes=250)
-    predicted, actual = sunlight(short, 0), sunlight(long, 0)
+    short = plan_of(550, 20, minutes=40)
+    long = plan_of(550, 20, minutes=250)
+    predicted = sunlight(short, 0)
+    actual = sunlight(long, 0)
     assert len(predicted.changes) >= 3
     for computed, expected in zip(predicted.changes, actual.changes, strict=False):
         assert abs(computed - expected) < SECOND // 20
@@ -101,10 +108,12 @@ def test_sunlight_is_extrapolated_beyond_the_plan() -> None:
 
 
 def dark_minutes(height_km: float, node_hour: int) -> FloatArray:
-    """Minutes of darkness in one orbit of each day of 2026, Sun-synchronous, with this mean local
-    time at its ascending node.
+    """Return the minutes of eclipse per orbit on each day of 2026 for a Sun-synchronous orbit.
+
+    `node_hour` is the mean local time of the orbit's ascending node.
     """
-    radius, rate = EARTH_RADIUS_KM + height_km, motion_rad_s(height_km)
+    radius = EARTH_RADIUS_KM + height_km
+    rate = motion_rad_s(height_km)
     turn = 2 * math.pi / TROPICAL_YEAR_S
     cosine = -turn / (1.5 * J2 * rate * (EARTH_RADIUS_KM / radius) ** 2)
     days = parse_time("2026-01-01T12:00:00Z") + np.arange(365) * DAY
@@ -147,7 +156,8 @@ def test_the_eclipse_seasons_of_dawn_dusk_orbits(
 
 @pytest.mark.parametrize("height", [500, 650, 1000])
 def test_a_dawn_or_a_dusk_shell_is_always_in_sunlight(height: int) -> None:
-    dawn, dusk = dark_minutes(height, 6), dark_minutes(height, 18)
+    dawn = dark_minutes(height, 6)
+    dusk = dark_minutes(height, 18)
     assert (dawn > 0).any() and (dusk > 0).any()
     assert not ((dawn > 0) & (dusk > 0)).any()
 
@@ -162,7 +172,7 @@ def test_the_shadow_margin_is_continuous(shadow: Shadow) -> None:
 
 
 def test_a_conical_shadow_has_a_penumbra_of_some_seconds() -> None:
-    """8.5 s where the edge is crossed at a right angle, and longer elsewhere."""
+    """Crossing the penumbra takes 8.5 s at a right angle, and longer at other angles."""
     craft = spacecraft_named("odc:cone")
     assert craft is not None and (craft.name, craft.shadow) == ("odc:cone", "cone")
     sky = sky_from_preset("iridium")
