@@ -1,5 +1,5 @@
-"""Models as people have them become blobs that can be served.
+"""Convert ONNX files and Hugging Face language models into blobs that the mesh can serve.
 
-`checkpoint` reads a folder of the model hub, `stage_graph` builds some of its layers as one ONNX
-model, and `package` makes the blobs. Satellites then need onnxruntime alone.
+`checkpoint` reads a Hugging Face model folder, `stage_graph` builds a range of its layers as one
+ONNX model, and `package` produces the blobs. Satellites then need only onnxruntime to run them.
 """

@@ -1,4 +1,7 @@
-"""A language model as the model hub has it: a folder with config, safetensors and a tokenizer."""
+"""Download and read language models in the Hugging Face format.
+
+A checkpoint is a folder with `config.json`, weights in safetensors files, and a tokenizer.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +10,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
-import ml_dtypes  # noqa: F401 - teaches NumPy bfloat16, which most models are in
+import ml_dtypes  # noqa: F401 - registers bfloat16 with NumPy; most checkpoints use it
 import msgspec
 import numpy as np
 
@@ -24,16 +27,23 @@ except ImportError:
     raise missing_models_extra() from None
 
 ARCHITECTURES = ("gpt2", "llama", "mistral", "qwen2", "qwen3")
+"""The values of `model_type` in `config.json` that meshd can serve."""
 
 PLAIN_TEMPLATE = (
     "{% for message in messages %}{{ message.role | capitalize }}: {{ message.content }}\n"
     "{% endfor %}Assistant:"
 )
-"""For a model that was not trained to chat, and has no template."""
+"""Fallback chat template for a base model that has none: a plain "User: / Assistant:" dialogue."""
 
 _HUB_NAME = re.compile(r"\w[\w.-]*/\w[\w.-]*", re.ASCII)
+"""Pattern for the name of a model on the Hugging Face Hub, of the form `owner/model`."""
+
 _SMALL_FILES = ("config.json", "generation_config.json", "tokenizer.json", "tokenizer_config.json")
+"""The configuration and tokenizer files of a checkpoint. The first two may give `eos_token_id`."""
+
 _TEMPLATE_FILE = "chat_template.jinja"
+"""Optional file with the chat template, which overrides the one in `tokenizer_config.json`."""
+
 _GPT2_NAMES = {
     "n_layer": "num_hidden_layers",
     "n_head": "num_attention_heads",
@@ -42,10 +52,11 @@ _GPT2_NAMES = {
     "layer_norm_epsilon": "rms_norm_eps",
     "activation_function": "hidden_act",
 }
+"""Mapping from GPT-2's configuration keys to the equivalent Llama keys."""
 
 
 class DecoderConfig(msgspec.Struct, frozen=True):
-    """Of `config.json`, by the names of Llama."""
+    """The fields of a language model's `config.json` that meshd uses, under their Llama names."""
 
     model_type: str
     num_hidden_layers: int
@@ -64,27 +75,43 @@ class DecoderConfig(msgspec.Struct, frozen=True):
 
     @property
     def cache_heads(self) -> int:
+        """Number of key/value heads, which is less than the query heads in grouped-query
+        attention.
+        """
         return self.num_key_value_heads or self.num_attention_heads
 
     @property
     def head_size(self) -> int:
+        """Dimension of one attention head."""
         return self.head_dim or self.hidden_size // self.num_attention_heads
 
     @property
     def context_max(self) -> int:
-        """Within its window, attention that slides is attention to everything."""
+        """The longest context that can be served, in tokens.
+
+        Sliding-window attention is not implemented. The context is limited to the window instead,
+        because within the window it equals full attention.
+        """
         window = self.sliding_window if self.use_sliding_window else None
         return min(self.max_position_embeddings, window or self.max_position_embeddings)
 
 
 def is_hub_name(text: str) -> bool:
+    """Return whether text looks like a Hugging Face model name (`owner/model`), not an
+    ONNX file.
+    """
     return bool(_HUB_NAME.fullmatch(text)) and not text.endswith(".onnx")
 
 
 def download(name: str) -> Path:
-    """The folder of a model in the hub's cache. Its config is checked before its weights come.
+    """Download a model from the Hugging Face Hub, and return its folder in the hub's local cache.
 
-    Raises NotFound "unknown-model", MeshError "hub-unreachable", InputError "bad-model".
+    The configuration is validated first, so the weights of an unsupported model are not fetched.
+
+    Raises:
+        NotFound: "unknown-model" if the model does not exist or access to it is denied.
+        MeshError: "hub-unreachable" if the download fails for another reason.
+        InputError: "bad-model" if the configuration is invalid or unsupported.
     """
     disable_telemetry()
     try:
@@ -99,23 +126,27 @@ def download(name: str) -> Path:
     except (OSError, errors.EntryNotFoundError, errors.HFValidationError) as error:
         status = getattr(getattr(error, "response", None), "status_code", None)
         if status in (401, 403, 404):
-            message = f"{name} is no folder here, and the hub has no such model for you ({status})"
-            raise NotFound("unknown-model", f"{message}; a gated one needs HF_TOKEN") from None
+            message = f"{name} is not a local folder or an accessible model on the hub ({status})"
+            raise NotFound("unknown-model", f"{message}; a gated model needs HF_TOKEN") from None
         reason = str(error).strip().partition("\n")[0]
         raise MeshError("hub-unreachable", f"cannot download {name}: {reason}") from None
 
 
 class Checkpoint:
-    """Reads weights one at a time. All its errors are InputError "bad-model"."""
+    """A language model's folder, from which tensors are read one at a time to save memory.
+
+    Methods raise `InputError` "bad-model" if the folder is incomplete or invalid.
+    """
 
     def __init__(self, folder: Path, config: DecoderConfig, files: dict[str, Any]) -> None:
         self.folder = folder
         self.config = config
         self._files = files
-        """By the name of each tensor."""
+        """The open safetensors file that contains each tensor, keyed by tensor name."""
 
     @classmethod
     def from_folder(cls, folder: Path, stack: ExitStack) -> Checkpoint:
+        """Open the checkpoint in a folder. Its weight files stay open until `stack` is closed."""
         config = _read_config(folder / "config.json")
         files = dict[str, Any]()
         for path in sorted(folder.glob("model*.safetensors")) or sorted(
@@ -124,28 +155,31 @@ class Checkpoint:
             try:
                 file = stack.enter_context(safe_open(path, "np"))
             except (SafetensorError, OSError) as error:
-                hint = "; is it cut short, or a pointer of Git LFS?"
-                raise _bad(f"{path} is no safetensors file: {error}{hint}") from None
+                hint = "; is it truncated, or a Git LFS pointer?"
+                raise _bad(f"{path} is not a safetensors file: {error}{hint}") from None
             files |= dict.fromkeys(file.keys(), file)
         if not files:
-            raise _bad(f"{folder} has no model.safetensors; weights in pickles are not read")
+            raise _bad(f"{folder} has no model.safetensors; pickled weights are not supported")
         return cls(folder, config, files)
 
     @property
     def parameters(self) -> int:
+        """Total number of parameters in all tensors of the checkpoint."""
         shapes = (file.get_slice(name).get_shape() for name, file in self._files.items())
         return sum(int(np.prod(shape)) for shape in shapes)
 
     def has(self, name: str) -> bool:
+        """Return whether a tensor exists, with or without a "model." or "transformer." prefix."""
         return self._full_name(name) is not None
 
     def read(self, name: str) -> Array:
+        """Return the named tensor as float32. Missing or quantised tensors raise "bad-model"."""
         full = self._full_name(name)
         if full is None:
             raise _bad(f"the weights in {self.folder} lack {name}; is a file missing?")
         tensor: Array = self._files[full].get_tensor(full)
         if tensor.dtype.name not in ("float32", "float16", "bfloat16", "float64"):
-            raise _bad(f"{name} is quantised ({tensor.dtype}); take the model's plain weights")
+            raise _bad(f"{name} is quantised ({tensor.dtype}); use the unquantised model")
         return tensor.astype(np.float32)
 
     def _full_name(self, name: str) -> str | None:
@@ -153,6 +187,7 @@ class Checkpoint:
         return next((full for full in names if full in self._files), None)
 
     def vocabulary(self) -> Vocabulary:
+        """Read the tokenizer, the chat template and the tokens and strings that end a response."""
         if not (self.folder / "tokenizer.json").exists():
             raise _bad(f"{self.folder} has no tokenizer.json")
         settings = _read_json(self.folder / "tokenizer_config.json")
@@ -176,13 +211,12 @@ class Checkpoint:
 
 
 def _read_config(path: Path) -> DecoderConfig:
+    """Read `config.json`, and raise `InputError` "bad-model" unless meshd supports the model."""
     if not path.exists():
         raise _bad(f"{path.parent} has no config.json; name a model's folder, or an .onnx file")
     fields = _read_json(path)
     if fields.get("model_type") not in ARCHITECTURES:
-        message = (
-            f"this model is of type {fields.get('model_type')!r}; decoders of these are served"
-        )
+        message = f"this model is of type {fields.get('model_type')!r}; the supported types are"
         raise _bad(f"{message}: {', '.join(ARCHITECTURES)}")
     if fields["model_type"] == "gpt2":
         fields = {_GPT2_NAMES.get(name, name): value for name, value in fields.items()}
@@ -191,20 +225,20 @@ def _read_config(path: Path) -> DecoderConfig:
     except msgspec.ValidationError as error:
         raise _bad(f"{path}: {error}") from None
     if min(config.num_hidden_layers, config.num_attention_heads, config.hidden_size) < 1:
-        raise _bad(f"{path}: a model has at least one layer, one head and a width")
+        raise _bad(f"{path}: the layer count, head count and hidden size must be at least 1")
     if config.hidden_act != ("gelu_new" if config.model_type == "gpt2" else "silu"):
-        raise _bad(f"{path}: the activation {config.hidden_act!r} is not built")
+        raise _bad(f"{path}: the activation {config.hidden_act!r} is not supported")
     return config
 
 
 def _read_json(path: Path) -> dict[str, Any]:
-    """Empty for a file that is not there."""
+    """Read a JSON object from a file, or return an empty dict if the file does not exist."""
     if not path.exists():
         return {}
     try:
         return msgspec.json.decode(read_user_settings(path, 64 << 20), type=dict[str, Any])
     except MALFORMED as error:
-        raise _bad(f"{path} is no JSON object: {error}") from None
+        raise _bad(f"{path} is not a JSON object: {error}") from None
 
 
 def _bad(message: str) -> InputError:

@@ -1,4 +1,4 @@
-"""A model as its blobs, with the fields of the request that serves it."""
+"""Package a model for serving: build its blobs and the fields of the request that serves it."""
 
 from __future__ import annotations
 
@@ -19,30 +19,44 @@ from protocols.errors import InputError
 from protocols.serve import CONTEXT_MAX, MODEL_STAGES_MAX
 
 CONTEXT = 2_048
+"""Default context length of a served language model, in tokens."""
 
 STAGE_BYTES = BLOB_BYTES_MAX // 2
-"""Unless it is told, a decoder has as few stages as keep each near this size."""
+"""Target size of a stage. By default a language model is split into the fewest stages of
+this size.
+"""
 
 _MEGABYTE = 1 << 20
+"""Number of bytes in the megabyte that `memory_mb` counts."""
+
 _CACHES = 16
-"""That a replica may hold, its own and as a spare."""
+"""Number of KV caches that a replica's memory limit allows for: 8 active and 8 as a standby."""
 
 
 @dataclass(slots=True)
 class ModelPackage:
+    """A model that is ready to be uploaded to a daemon and served."""
+
     blobs: BlobSet
+    """The blobs to upload: the model or its stages, and any separate weights or vocabulary."""
     fields: dict[str, Any]
+    """The fields of a `ServeRequest` that describe the model, such as `kind` and `parts`."""
     summary: str
+    """A one-line description of the model to show to the user."""
     warnings: list[str] = field(default_factory=list)
 
 
 def package_onnx(path: Path) -> ModelPackage:
-    """Raises InputError "bad-model", "missing-file" or "file-too-large"."""
+    """Package an ONNX file to be served as a whole model.
+
+    Raises:
+        InputError: "missing-file", "bad-model" or "file-too-large".
+    """
     Content.of(path)
     packed = pack_model_file(path)
     session = inspect_model_file(path)
     if max(packed.model.size, packed.weights.size) > BLOB_BYTES_MAX:
-        message = f"{path} has {packed.size:,} bytes; a served model has {BLOB_BYTES_MAX:,} at most"
+        message = f"{path} has {packed.size:,} bytes; a served model has at most {BLOB_BYTES_MAX:,}"
         raise InputError("file-too-large", message)
     blobs = BlobSet()
     part = blobs.add(packed.model), blobs.add(packed.weights) if packed.weights.size else None
@@ -60,7 +74,14 @@ def package_decoder(
     context: int | None = None,
     advance: Callable[[float], None] = lambda share: None,
 ) -> ModelPackage:
-    """Its stages are files in `scratch`. Raises MeshError "bad-model" or "missing-extra"."""
+    """Split a language model's layers into ONNX stages in `scratch`, and package them for serving.
+
+    `bits` is the weight precision (4, 8 or 32). `stages` and `context` default to values that suit
+    the model. `advance` is called with the fraction done after each stage is built.
+
+    Raises:
+        MeshError: "bad-model", "file-too-large" or "missing-extra".
+    """
     from meshd.models.checkpoint import PLAIN_TEMPLATE, Checkpoint
     from meshd.models.stage_graph import StageGraph
     from meshd.workers.child.chat_text import ChatText
@@ -72,10 +93,7 @@ def package_decoder(
         blobs = BlobSet()
         ChatText(vocabulary).encode([{"role": "user", "content": "Hello"}])
         layers = config.num_hidden_layers
-        longest = min(config.context_max, CONTEXT_MAX)
-        context = context or min(CONTEXT, longest)
-        if context > longest:
-            raise InputError("bad-model", f"this model has a context of {longest:,} tokens at most")
+        context = _context_length(context, min(config.context_max, CONTEXT_MAX))
         size = checkpoint.parameters * (4 if bits == 32 else (bits + 1) / 8)
         spans = _spans(layers, stages, size)
         parts = list[tuple[str, None]]()
@@ -94,12 +112,24 @@ def package_decoder(
     package = ModelPackage(blobs, fields, f"{summary}, {layers} layers, context {context:,}")
     if vocabulary.template == PLAIN_TEMPLATE:
         package.warnings.append(
-            "it has no chat template: it continues a plain User:/Assistant: text"
+            "the model has no chat template, so it is prompted with plain User:/Assistant: text"
         )
     return package
 
 
+def _context_length(requested: int | None, longest: int) -> int:
+    """Return the requested context length or the default, and reject one above `longest`."""
+    context = requested or min(CONTEXT, longest)
+    if context > longest:
+        raise InputError("bad-model", f"this model has a context of {longest:,} tokens at most")
+    return context
+
+
 def _spans(layers: int, stages: int | None, size_bytes: float) -> list[range]:
+    """Divide the layers evenly into stages, and return the range of layers of each stage.
+
+    If `stages` is None, use the fewest stages that keep each within about `STAGE_BYTES`.
+    """
     most = min(layers, MODEL_STAGES_MAX)
     stages = stages or min(most, math.ceil(size_bytes / STAGE_BYTES))
     if stages > most:
@@ -110,10 +140,13 @@ def _spans(layers: int, stages: int | None, size_bytes: float) -> list[range]:
 
 
 def _too_large(stages: int) -> InputError:
-    message = f"one of {stages} stages is above {BLOB_BYTES_MAX:,} bytes"
-    return InputError("file-too-large", f"{message}; give more --stages, or fewer --bits")
+    message = f"one of {stages} stages is larger than {BLOB_BYTES_MAX:,} bytes"
+    return InputError("file-too-large", f"{message}; raise --stages or lower --bits")
 
 
 def _memory_mb(size_bytes: int) -> int:
-    """onnxruntime holds a model up to three times while it loads it."""
+    """Return the default memory limit, in MB, of a worker that loads a model of the given size.
+
+    The limit is generous because onnxruntime holds up to three copies of a model while loading it.
+    """
     return 1_024 + 4 * size_bytes // _MEGABYTE

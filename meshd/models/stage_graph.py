@@ -1,8 +1,10 @@
-"""Builds any span of layers of a decoder as one ONNX model.
+"""Build a range of a language model's layers as one ONNX model: a stage for pipeline parallelism.
 
-A stage reads `ids` (the first) or `hidden`, and numbers that say where those tokens stand. It gives
-`next`, or (the last) the `logits` of its last token. Its caches `past.*` are bound as the outputs
-`present.*` too, so they stay in place.
+The first stage takes token ids (`ids`), and later stages take hidden states (`hidden`). Every stage
+also takes the index of the last token (`last`) and the sequence length (`total`). The last stage
+outputs the `logits` of the last token, and the others output hidden states (`next`). The KV cache
+inputs `past.*` and outputs `present.*` are bound to the same buffers at run time, so the cache is
+updated in place.
 """
 
 from __future__ import annotations
@@ -18,13 +20,20 @@ from meshd.workers.child.arrays import Array
 from protocols.errors import InputError
 
 BLOCK = 32
-"""Weights that share a scale."""
+"""Number of consecutive weights that share one scale factor in block-wise quantisation."""
 
 _CONTRIB = "com.microsoft"
+"""ONNX domain of onnxruntime's contrib operators, such as GroupQueryAttention."""
 
 
 class StageGraph:
-    """One stage. `bits` is 32, 8 or 4 for a weight."""
+    """Builder for the ONNX graph of one stage of a language model. Use each instance once.
+
+    Args:
+        checkpoint: The model's configuration and weights.
+        bits: Precision of the weights: 32 for floats, or 8 or 4 for block-wise quantisation.
+        context: Maximum sequence length in tokens.
+    """
 
     def __init__(self, checkpoint: Checkpoint, bits: int, context: int) -> None:
         self._checkpoint = checkpoint
@@ -37,6 +46,10 @@ class StageGraph:
         self._weights: dict[str, Array] = {}
 
     def build(self, layers: range) -> bytes:
+        """Return the serialised ONNX model that computes the given layers.
+
+        The first stage includes the token embedding, and the last stage includes the output head.
+        """
         config = self._config
         floats = TensorProto.FLOAT
         hidden = [1, "tokens", config.hidden_size]
@@ -69,7 +82,7 @@ class StageGraph:
         model = helper.make_model(graph, opset_imports=opsets, ir_version=10)
         return bytes(model.SerializeToString(deterministic=True))
 
-    # --- the ends ---------------------------------------------------------------------------------
+    # --- embedding and output head ----------------------------------------------------------------
 
     def _embed(self) -> str:
         table = self._checkpoint.read(self._table)
@@ -84,7 +97,7 @@ class StageGraph:
         x = self._op("Gather", x, self._constant("final", np.array([-1])), axis=1)
         x = self._norm(x, "ln_f" if self._is_gpt2 else "norm")
         name = "lm_head.weight" if self._checkpoint.has("lm_head.weight") else self._table
-        bits = max(self._bits, 8)  # a head of 4 bits ruins the text
+        bits = max(self._bits, 8)  # A 4-bit output head ruins the generated text.
         return self._product(x, self._checkpoint.read(name), "head", bits)
 
     # --- layers -----------------------------------------------------------------------------------
@@ -127,6 +140,7 @@ class StageGraph:
         return made
 
     def _rotary(self) -> tuple[str, ...]:
+        """Add the cosine and sine tables for rotary position embedding, and return their names."""
         if "cos" not in self._weights:
             angles = np.arange(self._context)[:, None] * rotary_frequencies(self._config)
             self._constant("cos", np.cos(angles).astype(np.float32))
@@ -153,7 +167,11 @@ class StageGraph:
         return self._op("Add", made, self._weight(name + ".bias")) if has_bias else made
 
     def _product(self, x: str, weight: Array, name: str, bits: int) -> str:
-        """`weight` is (outputs, inputs)."""
+        """Add a multiplication of `x` by a weight matrix, and return the name of the result.
+
+        `weight` has the shape (outputs, inputs). It is quantised to `bits`, unless `bits` is 32 or
+        the number of inputs is not a multiple of `BLOCK`.
+        """
         outputs, inputs = weight.shape
         if bits == 32 or inputs % BLOCK:
             return self._op("MatMul", x, self._constant(name, np.ascontiguousarray(weight.T)))
@@ -163,6 +181,7 @@ class StageGraph:
         return self._op("MatMulNBits", x, *names, domain=_CONTRIB, **how)
 
     def _op(self, kind: str, *inputs: str, **attributes: Any) -> str:
+        """Append an ONNX operator to the graph, and return the name of its output."""
         output = f"t{len(self._nodes)}"
         self._nodes.append(helper.make_node(kind, inputs, [output], **attributes))
         return output
@@ -176,7 +195,11 @@ class StageGraph:
 
 
 def _quantised(weight: Array, bits: int) -> tuple[Array, Array]:
-    """Rounded to the nearest step; the weight farthest from 0 in a block is the lowest step."""
+    """Quantise a weight matrix block by block, and return the packed integers and the scales.
+
+    Each weight is rounded to the nearest level. A block's scale is chosen so that its weight of
+    largest magnitude maps to the lowest level.
+    """
     half = 1 << (bits - 1)
     blocks = weight.reshape(len(weight), -1, BLOCK)
     scales = np.take_along_axis(blocks, np.abs(blocks).argmax(-1)[..., None], -1) / -half
@@ -188,7 +211,13 @@ def _quantised(weight: Array, bits: int) -> tuple[Array, Array]:
 
 
 def rotary_frequencies(config: DecoderConfig) -> Array:
-    """Radians a token for each pair of a head. Raises InputError "bad-model"."""
+    """Return the rotary position embedding (RoPE) frequencies, in radians per token.
+
+    There is one frequency for each pair of dimensions of an attention head.
+
+    Raises:
+        InputError: "bad-model" if the model's RoPE scaling is unsupported or incomplete.
+    """
     rope = config.rope_parameters or config.rope_scaling or {}
     base = rope.get("rope_theta", config.rope_theta)
     size = config.head_size
@@ -199,7 +228,7 @@ def rotary_frequencies(config: DecoderConfig) -> Array:
             return plain
         if kind == "linear":
             return plain / float(rope["factor"])
-        if kind == "llama3":  # slow pairs are stretched, fast ones stay, those between are mixed
+        if kind == "llama3":  # Scale low frequencies, keep high ones, and interpolate between them.
             turns = plain * rope["original_max_position_embeddings"] / (2 * math.pi)
             low = rope["low_freq_factor"]
             high = rope["high_freq_factor"]
@@ -208,5 +237,5 @@ def rotary_frequencies(config: DecoderConfig) -> Array:
     except KeyError as error:
         raise InputError("bad-model", f"the rotary scaling {kind!r} lacks {error}") from None
     raise InputError(
-        "bad-model", f"the rotary scaling {kind!r} is not built; linear and llama3 are"
+        "bad-model", f"the rotary scaling {kind!r} is not supported; linear and llama3 are"
     )

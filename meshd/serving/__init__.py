@@ -1,6 +1,8 @@
-"""Served models, without I/O: `meshd/daemon/applications` carries these decisions out.
+"""Decision logic for model serving, written sans-I/O. `meshd.daemon.applications` does the I/O.
 
-The keeper of a model (`keeper`) looks at the sky over each place (`outlook`) and fills its seats
-(`seats`). A client reads from the seats where to send (`choice`), and keeps its frames
-(`frame_session`) or tokens (`generation`) until they are answered.
+Each served model has a controller (`controller`), which looks up the satellites that pass over each
+place (`coverage`) and assigns the model's replicas to them (`assignments`). A client reads these
+assignments to choose the replica for a request (`choice`). The client also keeps the state of its
+requests, so that it can resend them to another replica: input frames for an ONNX model
+(`frame_session`), or the tokens generated so far for a language model (`generation`).
 """

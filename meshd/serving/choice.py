@@ -1,4 +1,8 @@
-"""Where a client sends: read from a directory and the clock, without asking any node."""
+"""Client-side choice of the replica that receives a request, and detection of failed replicas.
+
+A client chooses from the directory (the list of replicas that the model's controller last sent) and
+its own clock, so the choice costs no network round trip.
+"""
 
 from __future__ import annotations
 
@@ -9,32 +13,49 @@ from protocols.serve import Directory, ReplicaAssignment
 from protocols.types import HOUR, MILLISECOND, Duration, Instant, NodeId
 
 HEARTBEAT_NS = 200 * MILLISECOND
+"""Interval, in real time, between a client's heartbeats to each replica that it waits for."""
+
 UNANSWERED_MAX = 4
-"""Signs of life in a row, beyond those still on their way. The mesh itself needs 2.2 s."""
+"""Number of consecutive unanswered heartbeats after which a client treats a replica as failed.
+
+Heartbeats that may still be in flight are not counted. This is faster than the mesh's own failure
+detector, which needs 2.2 s.
+"""
 
 Route: TypeAlias = tuple[tuple[NodeId, NodeId | None], ...]
-"""The node of each stage, and its spare."""
+"""The nodes that run a language model: a pair (serving node, standby or None) for each stage."""
 
 
 class Liveness:
-    """Counts unanswered pulses, not time: a client that stood still itself suspects no node."""
+    """A client's heartbeat failure detector for the replicas that it uses.
+
+    The detector counts unanswered heartbeats instead of elapsed time, so a client that was itself
+    paused does not falsely suspect its replicas.
+    """
 
     def __init__(self) -> None:
         self.silent: set[NodeId] = set()
+        """Nodes that are considered failed because they missed too many heartbeats."""
         self._unanswered: dict[NodeId, int] = {}
 
     def on_heard(self, node: NodeId) -> bool:
-        """Whether it had been silent."""
+        """Record that a node is alive, and return whether it had been considered failed."""
         self._unanswered.pop(node, None)
         was_silent = node in self.silent
         self.silent.discard(node)
         return was_silent
 
-    def is_doubtful(self, node: NodeId) -> bool:
+    def is_suspected(self, node: NodeId) -> bool:
+        """Return whether a node has at least `UNANSWERED_MAX` heartbeats outstanding."""
         return self._unanswered.get(node, 0) >= UNANSWERED_MAX
 
-    def on_pulses(self, round_trips: Mapping[NodeId, Duration]) -> None:
-        """These nodes are sent one now; all others are forgotten."""
+    def on_heartbeats(self, round_trips: Mapping[NodeId, Duration]) -> None:
+        """Record that one heartbeat is being sent to each given node, and update `silent`.
+
+        Args:
+            round_trips: The round-trip time to each node, which determines how many of its
+                heartbeats may still be in flight. Nodes that are not listed are forgotten.
+        """
         self._unanswered = {node: self._unanswered.get(node, 0) + 1 for node in round_trips}
         self.silent = {
             node
@@ -43,29 +64,48 @@ class Liveness:
         }
 
 
-def assignment_order(seat: ReplicaAssignment, now: Instant) -> list[NodeId]:
-    """The nodes of a seat: first the one that serves at this instant."""
-    nodes = [node for node in (seat.holder, seat.successor) if node is not None]
-    return nodes[::-1] if seat.switch_at is not None and seat.switch_at <= now else nodes
+def assignment_order(assignment: ReplicaAssignment, now: Instant) -> list[NodeId]:
+    """Return the holder and successor of an assignment, with the one that serves at `now` first."""
+    nodes = [node for node in (assignment.holder, assignment.successor) if node is not None]
+    return (
+        nodes[::-1] if assignment.switch_at is not None and assignment.switch_at <= now else nodes
+    )
 
 
-def serving_nodes(directory: Directory, barred: Container[NodeId], now: Instant) -> list[NodeId]:
-    """Of a whole model: one for each seat; failing that, any that has it loaded."""
+def serving_nodes(directory: Directory, excluded: Container[NodeId], now: Instant) -> list[NodeId]:
+    """Return the nodes to which a client should send frames for a whole (single-stage) model.
+
+    The result has one node for each replica assignment, skipping nodes in `excluded`. If that
+    leaves none, it has all other nodes that have the model loaded.
+    """
     orders = (
-        [n for n in assignment_order(seat, now) if n not in barred]
-        for seat in directory.assignments
+        [n for n in assignment_order(assignment, now) if n not in excluded]
+        for assignment in directory.assignments
     )
     nodes = [order[0] for order in orders if order]
-    return nodes or [node for node, _ in directory.ready if node not in barred]
+    return nodes or [node for node, _ in directory.ready if node not in excluded]
 
 
 def route_of(
     directory: Directory,
     delays: Mapping[NodeId, Duration],
-    barred: Container[NodeId],
+    excluded: Container[NodeId],
     now: Instant,
 ) -> Route | None:
-    """Of a decoder: the stages of the nearest place. None while a stage has no node."""
+    """Choose a serving node and a standby for each stage of a language model.
+
+    The route uses the replicas of the place whose first stage is nearest to the client, and falls
+    back on the nearest other replicas of a stage.
+
+    Args:
+        directory: The model's replicas, as last reported by its controller.
+        delays: One-way delay from the client to each node.
+        excluded: Nodes that must not be used.
+        now: The current mission time, which decides whether a planned handover has happened.
+
+    Returns:
+        The route, or None if some stage has no usable replica.
+    """
     assert directory.spec is not None
 
     def nearest(nodes: Iterable[NodeId]) -> list[NodeId]:
@@ -80,12 +120,16 @@ def route_of(
     place = firsts[nearest(firsts)[0]] if firsts else None
     route = []
     for stage in range(len(directory.spec.parts)):
-        seats = (
-            seat for seat in directory.assignments if (seat.place, seat.stage) == (place, stage)
+        assignments = (
+            assignment
+            for assignment in directory.assignments
+            if (assignment.place, assignment.stage) == (place, stage)
         )
-        seated = [node for seat in seats for node in assignment_order(seat, now)]
+        assigned = [
+            node for assignment in assignments for node in assignment_order(assignment, now)
+        ]
         others = nearest(node for node, its in directory.ready if its == stage)
-        nodes = [node for node in dict.fromkeys(seated + others) if node not in barred]
+        nodes = [node for node in dict.fromkeys(assigned + others) if node not in excluded]
         if not nodes:
             return None
         route.append((nodes[0], nodes[1] if nodes[1:] else None))

@@ -1,8 +1,11 @@
-"""Keeper: the node at which a model was served has it loaded where its clients are.
+"""The controller of a served model, which decides on which nodes the model's replicas run.
 
-It is on the path of no request. It tells nodes what to load, and clients where that is, with each
-hand-over ahead of its time. Times are of the mission; those that wait for computers grow with
-`pace`.
+The controller runs on the node where `meshd serve` was called. It tells nodes to load and unload
+replicas, tells clients where the replicas are, and announces each handover in advance. Inference
+requests go directly from clients to replicas and never pass through the controller.
+
+All times are mission time. Intervals that wait for software are multiplied by `pace`, the speed of
+the mission clock, so that they stay the same in real time.
 """
 
 from __future__ import annotations
@@ -31,77 +34,117 @@ from protocols.serve import (
 from protocols.types import SECOND, Instant, NodeId
 
 RENEW_NS = SECOND
+"""Interval at which the controller repeats its load request to each replica, as a heartbeat."""
+
 MISSED_MAX = 4
-"""Renewals in a row without an answer, after which a replica counts as lost."""
+"""Number of consecutive unanswered load requests after which a replica is considered lost."""
 
 LINGER_NS = 2 * SECOND
-"""A replica stays loaded after it has given up its seat, for requests on their way."""
+"""Time for which a replica stays loaded after its assignment ends, for requests in flight."""
 
 EXCLUSION_NS = 30 * SECOND
+"""Time for which a node gets no new assignment after one of its replicas fails."""
+
 LOAD_RETRY_NS = 5 * SECOND
-"""A node that has failed gets no seat for so long; where it is the only one, it tries again."""
+"""Delay before a failed replica is reloaded, if no other node has taken its assignment."""
 
 CLIENT_NS = 10 * SECOND
-"""A client that has not asked for so long has gone."""
+"""Time after a client's last `Locate` request at which the controller forgets the client."""
 
 CLIENTS_MAX = 1_024
+"""Maximum number of client daemons that may use one model at the same time."""
+
 HANDOVERS_MAX = 256
-"""Remembered."""
+"""Number of recent handovers that the controller keeps for status reports."""
 
 BUSY_HIGH = 0.7
+"""Mean utilisation of a place's replicas above which the controller adds a replica."""
+
 BUSY_LOW = 0.4
-"""A place gets one more replica above the first, and one less if the rest stay below the second."""
+"""Mean utilisation that a place's remaining replicas must stay below for one to be removed."""
 
 SETTLE_NS = 3 * SECOND
-"""Between two such changes."""
+"""Autoscaling cooldown: the minimum time between two changes of a place's replica count."""
 
 Outgoing: TypeAlias = list[tuple[NodeId, ServeMessage]]
+"""Messages for the caller to send, as pairs of destination node and message."""
 
 
 class Deployment(msgspec.Struct, frozen=True):
-    """What was asked for. With neither places nor nodes the model follows its clients."""
+    """The desired state of a served model: which model to serve, where, and with how many replicas.
+
+    If both `places` and `nodes` are empty, the model is served near each of its clients.
+    """
 
     spec: ModelSpec
     begun_at: Instant
+    """Mission time at which the model was first served."""
     places: tuple[Place, ...] = ()
+    """The places over which replicas are kept (`--over`)."""
     nodes: tuple[NodeId, ...] = ()
+    """The only nodes that may host replicas, in order of preference (`--on`)."""
     replicas: int = 1
+    """Minimum number of replicas for each place."""
     replicas_max: int = 1
-    """Of each place."""
+    """Maximum number of replicas for each place, which autoscaling may reach under load."""
 
 
 @dataclass(slots=True)
 class Replica:
-    """A part of the model on a node, as its keeper knows it."""
+    """The controller's record of one replica: a model, or one of its stages, on one node."""
 
     last: ReplicaState
+    """The state that the replica last reported; "loading" before its first report."""
     wanted_at: Instant
+    """The most recent time at which the replica was the holder or successor of an assignment."""
     renew_at: Instant = 0
+    """Time at which the next load request is due."""
     missed: int = 0
+    """Number of load requests sent since the replica last replied."""
 
 
 @dataclass(slots=True)
 class Subscriber:
+    """The controller's record of a client daemon, which receives the model's directory updates."""
+
     usage: Usage
+    """The request and handover statistics that the client last reported."""
     heard_at: Instant
+    """Time of the client's last `Locate` request."""
     last_directory: Directory | None = None
+    """The directory last sent to the client, kept so that only changes are sent."""
 
 
 class ModelController:
-    """Keeps one model. Call `advance` several times a second, and after each message."""
+    """State machine that places, monitors and scales the replicas of one served model.
+
+    The controller does no I/O: its methods return the messages to send. Call `advance` several
+    times a second, and after each incoming message.
+
+    Args:
+        me: The node on which the controller runs.
+        deployment: The model to serve, and where to serve it.
+        coverage_reader: Finds the nodes that can serve each place.
+        pace: Speed of the mission clock as a multiple of real time.
+    """
 
     def __init__(
-        self, me: NodeId, deployment: Deployment, observer: CoverageReader, pace: int
+        self, me: NodeId, deployment: Deployment, coverage_reader: CoverageReader, pace: int
     ) -> None:
         self.deployment = deployment
         self.replicas: dict[tuple[NodeId, int], Replica] = {}
+        """All replicas that have been asked to load, keyed by node and stage."""
         self.clients: dict[NodeId, Subscriber] = {}
         self.handovers: deque[Handover] = deque(maxlen=HANDOVERS_MAX)
         self.handover_count = 0
+        """Total number of handovers so far, not counting first assignments."""
         self.failure: tuple[NodeId, ReplicaState] | None = None
-        """The last, until a replica of that stage becomes ready."""
+        """The node and report of the latest replica failure, or None.
+
+        The failure is cleared when a replica of the same stage becomes ready.
+        """
         self._me = me
-        self._coverage_reader = observer
+        self._coverage_reader = coverage_reader
         self._pace = pace
         self._spec = deployment.spec
         self._assigners: dict[Place, ReplicaAssigner] = {}
@@ -110,20 +153,26 @@ class ModelController:
 
     @property
     def assignments(self) -> list[ReplicaAssignment]:
-        return [seat for seating in self._assigners.values() for seat in seating.assignments]
+        """The current replica assignments of all places."""
+        return [
+            assignment
+            for assigner in self._assigners.values()
+            for assignment in assigner.assignments
+        ]
 
     @property
     def is_ready(self) -> bool:
-        """Whether some replica of each stage is."""
+        """Whether every stage of the model has at least one ready replica."""
         stages = {stage for node, stage in self.replicas if self.is_loaded(node, stage)}
         return len(stages) == len(self._spec.parts)
 
     def is_loaded(self, node: NodeId | None, stage: int) -> bool:
+        """Return whether a node has reported its replica of a stage as ready."""
         replica = None if node is None else self.replicas.get((node, stage))
         return replica is not None and replica.last.state == "ready"
 
     def diagnosis(self) -> str:
-        """Why it does not answer, for people; "" while it does."""
+        """Return a human-readable reason why the model cannot serve requests, or "" if it can."""
         if self.is_ready:
             return ""
         if self.failure is not None:
@@ -135,13 +184,17 @@ class ModelController:
     # --- messages ---------------------------------------------------------------------------------
 
     def on_state(self, node: NodeId, state: ReplicaState, now: Instant) -> None:
+        """Record the state that a replica has reported, and exclude its node if the
+        replica failed.
+        """
         replica = self.replicas.get((node, state.stage))
         if replica is None:
             return
         replica.last = state
         replica.missed = 0
         if state.state == "failed":
-            self.failure, self._excluded[node] = (node, state), now + EXCLUSION_NS * self._pace
+            self.failure = node, state
+            self._excluded[node] = now + EXCLUSION_NS * self._pace
             replica.renew_at = now + LOAD_RETRY_NS * self._pace
         elif state.state == "ready":
             if self.failure is not None and self.failure[1].stage == state.stage:
@@ -150,6 +203,10 @@ class ModelController:
                 self._excluded.pop(node, None)
 
     def on_locate(self, node: NodeId, usage: Usage, now: Instant) -> Outgoing:
+        """Register or refresh a client, and return the reply that tells it where the replicas are.
+
+        A new client is refused if the model already has `CLIENTS_MAX` clients.
+        """
         if node not in self.clients and len(self.clients) >= CLIENTS_MAX:
             message = f"it has {CLIENTS_MAX:,} clients already"
             return [(node, Directory(self._spec.name, None, message=message))]
@@ -157,6 +214,9 @@ class ModelController:
         return [(node, self._directory(node))]
 
     def stop(self) -> Outgoing:
+        """Return the messages that unload all replicas and tell all clients that serving
+        has ended.
+        """
         gone = Directory(self._spec.name, None, message="it was stopped")
         unloads: Outgoing = [(node, Unload(self._spec.id, stage)) for node, stage in self.replicas]
         return unloads + [(node, gone) for node in self.clients]
@@ -164,23 +224,30 @@ class ModelController:
     # --- time -------------------------------------------------------------------------------------
 
     def advance(self, now: Instant) -> tuple[Outgoing, list[Handover]]:
+        """Update the replica assignments of every place for the current time.
+
+        Returns:
+            The messages to send (load and unload requests, and changed directories), and the
+                handovers that took place in this call.
+        """
         self._excluded = {node: end for node, end in self._excluded.items() if end > now}
         oldest = now - CLIENT_NS * self._pace
         self.clients = {n: each for n, each in self.clients.items() if each.heard_at > oldest}
         self._assigners = {p: self._assigners.get(p) or self._assigner(p) for p in self._places()}
         changes: list[Handover] = []
-        for place, seating in self._assigners.items():
+        for place, assigner in self._assigners.items():
             if self.deployment.nodes:
-                outlook = self._coverage_reader.among(self.deployment.nodes, self._excluded)
+                coverage = self._coverage_reader.among(self.deployment.nodes, self._excluded)
             else:
-                outlook = self._coverage_reader.coverage(place, self._excluded, now)
-            self._follow_load(place, seating, now)
-            changes += seating.advance(outlook, self.is_loaded, now)
+                coverage = self._coverage_reader.coverage(place, self._excluded, now)
+            self._autoscale(place, assigner, now)
+            changes += assigner.advance(coverage, self.is_loaded, now)
         self.handovers += changes
         self.handover_count += sum(change.why != "begun" for change in changes)
-        return self._renew(now) + self._tell_clients(), changes
+        return self._renew(now) + self._notify_clients(), changes
 
     def _places(self) -> list[Place]:
+        """Return the places to serve: the configured ones, or else the location of each client."""
         if self.deployment.places or self.deployment.nodes:
             return list(self.deployment.places or [Place("")])
         return [Place(node, node=node) for node in sorted(self.clients) or [self._me]]
@@ -188,33 +255,50 @@ class ModelController:
     def _assigner(self, place: Place) -> ReplicaAssigner:
         is_chat = self._spec.kind == "chat"
         stages = list(range(len(self._spec.parts))) if is_chat else [0] * self.deployment.replicas
-        return ReplicaAssigner(place.name, stages, spares=is_chat, pace=self._pace)
+        return ReplicaAssigner(place.name, stages, keeps_standbys=is_chat, pace=self._pace)
 
-    def _follow_load(self, place: Place, seating: ReplicaAssigner, now: Instant) -> None:
-        seats = seating.assignments
+    def _autoscale(self, place: Place, assigner: ReplicaAssigner, now: Instant) -> None:
+        """Add or remove one replica of a place according to the utilisation that replicas report.
+
+        Language models are not scaled.
+        """
+        assignments = assigner.assignments
         deployment = self.deployment
         if self._spec.kind == "chat" or now < self._resized_at.get(place, 0):
             return
-        held = [seat.holder for seat in seats if seat.holder and self.is_loaded(seat.holder, 0)]
+        held = [
+            assignment.holder
+            for assignment in assignments
+            if assignment.holder and self.is_loaded(assignment.holder, 0)
+        ]
         busy = sum(self.replicas[node, 0].last.busy for node in held)
-        if len(held) == len(seats) < deployment.replicas_max and busy > BUSY_HIGH * len(seats):
-            seats.append(ReplicaAssignment(place.name, 0))
-        elif len(seats) > deployment.replicas and busy < BUSY_LOW * (len(seats) - 1):
-            seats.pop()
+        if len(held) == len(assignments) < deployment.replicas_max and busy > BUSY_HIGH * len(
+            assignments
+        ):
+            assignments.append(ReplicaAssignment(place.name, 0))
+        elif len(assignments) > deployment.replicas and busy < BUSY_LOW * (len(assignments) - 1):
+            assignments.pop()
         else:
             return
         self._resized_at = {p: at for p, at in self._resized_at.items() if at > now}
         self._resized_at[place] = now + SETTLE_NS * self._pace
 
     def _renew(self, now: Instant) -> Outgoing:
-        """A replica without a seat stays until all of its stage that have one are loaded."""
-        seated = [
-            (n, seat.stage) for seat in self.assignments for n in (seat.holder, seat.successor) if n
+        """Return the load requests that are due, and unload requests for replicas no longer needed.
+
+        A replica that has lost its assignment stays loaded until the assigned replicas of its stage
+        are ready, so that clients always have one to use.
+        """
+        assigned = [
+            (n, assignment.stage)
+            for assignment in self.assignments
+            for n in (assignment.holder, assignment.successor)
+            if n
         ]
-        for node, stage in seated:
+        for node, stage in assigned:
             loading = Replica(ReplicaState(self._spec.id, stage, "loading"), now)
             self.replicas.setdefault((node, stage), loading).wanted_at = now
-        wanted = self._needed(seated)
+        wanted = self._needed(assigned)
         outgoing: Outgoing = []
         for (node, stage), replica in list(self.replicas.items()):
             is_needed = (
@@ -224,21 +308,27 @@ class ModelController:
                 del self.replicas[node, stage]
                 outgoing.append((node, Unload(self._spec.id, stage)))
             elif now >= replica.renew_at:
-                replica.renew_at, replica.missed = now + RENEW_NS * self._pace, replica.missed + 1
+                replica.renew_at = now + RENEW_NS * self._pace
+                replica.missed += 1
                 if replica.missed > MISSED_MAX:
                     self._excluded[node] = now + EXCLUSION_NS * self._pace
                 outgoing.append((node, Load(self._spec, stage)))
         return outgoing
 
-    def _needed(self, seated: list[tuple[NodeId, int]]) -> set[int]:
-        """Stages whose old replicas are still of use."""
+    def _needed(self, assigned: list[tuple[NodeId, int]]) -> set[int]:
+        """Return the stages whose old replicas must stay because an assigned one is not
+        loaded yet.
+        """
         if self._spec.kind == "chat":
-            return {stage for node, stage in seated if not self.is_loaded(node, stage)}
+            return {stage for node, stage in assigned if not self.is_loaded(node, stage)}
         return {
-            seat.stage for seat in self.assignments if not self.is_loaded(seat.holder, seat.stage)
+            assignment.stage
+            for assignment in self.assignments
+            if not self.is_loaded(assignment.holder, assignment.stage)
         }
 
-    def _tell_clients(self) -> Outgoing:
+    def _notify_clients(self) -> Outgoing:
+        """Return a directory update for each client whose directory has changed."""
         outgoing: Outgoing = []
         for node, client in self.clients.items():
             directory = self._directory(node)
@@ -248,18 +338,26 @@ class ModelController:
         return outgoing
 
     def _directory(self, client: NodeId) -> Directory:
+        """Build the directory for a client: the assignments and ready replicas that it may use."""
         own = self._assigners.get(Place(client, node=client))
-        seats = [
-            self._as_loaded(seat)
-            for seat in (own.assignments if own else self.assignments)[:ASSIGNMENTS_MAX]
+        assignments = [
+            self._as_loaded(assignment)
+            for assignment in (own.assignments if own else self.assignments)[:ASSIGNMENTS_MAX]
         ]
         ready = [key for key in self.replicas if self.is_loaded(*key)]
         ready.sort(key=lambda key: (key[0] in self._excluded, -self.replicas[key].wanted_at, key))
         message = self.diagnosis()[:TEXT_MAX]
         shown = tuple(sorted(ready[:ASSIGNMENTS_MAX]))
-        return Directory(self._spec.name, self._spec, tuple(seats), shown, message)
+        return Directory(self._spec.name, self._spec, tuple(assignments), shown, message)
 
-    def _as_loaded(self, seat: ReplicaAssignment) -> ReplicaAssignment:
-        if not self.is_loaded(seat.successor, seat.stage):
-            seat = replace(seat, successor=None, switch_at=None)
-        return seat if self.is_loaded(seat.holder, seat.stage) else replace(seat, holder=None)
+    def _as_loaded(self, assignment: ReplicaAssignment) -> ReplicaAssignment:
+        """Return an assignment as clients see it, without nodes that have not loaded the
+        model yet.
+        """
+        if not self.is_loaded(assignment.successor, assignment.stage):
+            assignment = replace(assignment, successor=None, switch_at=None)
+        return (
+            assignment
+            if self.is_loaded(assignment.holder, assignment.stage)
+            else replace(assignment, holder=None)
+        )

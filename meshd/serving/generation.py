@@ -1,8 +1,10 @@
-"""Generation: the tokens of one answer, owned by the daemon that its client talks to.
+"""Client-side state of one language model response: its tokens, and the steps that compute them.
 
-Every step names its position, and the token at a position never changes. So a step may be sent
-twice, or to another node, and no token is lost or said twice. A stage that lacks earlier tokens
-says how many it has, and is fed the rest again.
+The client's daemon owns the token sequence. Each step (a request to run some tokens through the
+model's stages) states its position in that sequence, and the token at a position never changes.
+Steps are therefore idempotent: one can be retried, or sent to another replica, without losing or
+duplicating a token. A stage whose KV cache lacks earlier tokens reports how many it has, and the
+client replays the rest.
 """
 
 from __future__ import annotations
@@ -17,15 +19,22 @@ from protocols.serve import BIASES_MAX, CacheMiss, SampledToken, Sampling, Step
 from protocols.types import NodeId
 
 CHUNK_TOKENS = 64
-"""A prompt goes in pieces, so that the stages work on it at the same time."""
+"""Number of prompt tokens in one step (chunked prefill).
+
+Splitting the prompt lets the stages of the pipeline work on different chunks at the same time.
+"""
 
 SINGLES_MAX = 8
-"""So many tokens are fed again one by one, as at first: that gives the same bits."""
+"""Maximum number of generated tokens that are replayed one at a time after a KV cache miss.
+
+Single steps repeat the original computation, so the result is bit-identical. Longer gaps are
+replayed in chunks, which may round differently.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class SamplingParameters:
-    """How tokens are drawn, in the terms of OpenAI's protocol."""
+    """The parameters that control token sampling, named as in the OpenAI chat completions API."""
 
     seed: int
     temperature: float = 1.0
@@ -34,17 +43,33 @@ class SamplingParameters:
     frequency_penalty: float = 0.0
     logit_bias: Mapping[int, float] = field(default_factory=dict)
 
-    def sampling(self, said: list[int]) -> Sampling:
+    def sampling(self, generated: list[int]) -> Sampling:
+        """Return the sampling settings for the next token, given the tokens generated so far.
+
+        The presence and frequency penalties are converted into logit biases.
+        """
         biases = dict(self.logit_bias)
         if self.presence_penalty or self.frequency_penalty:
-            for token, count in Counter(said).most_common():
+            for token, count in Counter(generated).most_common():
                 penalty = self.presence_penalty + count * self.frequency_penalty
                 biases[token] = biases.get(token, 0.0) - penalty
         return Sampling(self.seed, self.temperature, self.top_p, tuple(biases.items())[:BIASES_MAX])
 
 
 class Generation:
-    """Each method returns steps for the first stage of `route`."""
+    """The token sequence of one language model response, and the route of replicas that computes
+    it.
+
+    `begin`, `proceed`, `retry` and `on_miss` return steps, which the caller must send to the first
+    stage of `route`.
+
+    Args:
+        model: The id of the served model.
+        session: A number that identifies this response, and its KV cache, at every stage.
+        client: The node to which the last stage sends each sampled token.
+        prompt: The token ids of the prompt.
+        parameters: How to sample each token.
+    """
 
     def __init__(
         self,
@@ -52,61 +77,87 @@ class Generation:
         session: int,
         client: NodeId,
         prompt: list[int],
-        drawing: SamplingParameters,
+        parameters: SamplingParameters,
     ) -> None:
         self.tokens = list(prompt)
+        """The prompt followed by all tokens generated so far."""
         self.prompt_tokens = len(prompt)
         self.route: Route = ()
         self.attempt = 0
+        """Retry counter carried by each step, so that stale cache misses can be ignored."""
         self.silent: tuple[NodeId, ...] = ()
-        """Nodes that the stages are to send around."""
-        self._names = (model, session)
+        """Unresponsive nodes that the stages should route their packets around."""
+        self._ids = (model, session)
         self._client = client
-        self._parameters = drawing
+        self._parameters = parameters
         self._is_copied = False
 
     @property
     def generated(self) -> list[int]:
+        """The tokens generated so far, without the prompt."""
         return self.tokens[self.prompt_tokens :]
 
-    def on_sampled(self, drawn: SampledToken) -> bool:
-        """Whether this is the next token, and not one that came before."""
-        if drawn.position != len(self.tokens):
+    def on_sampled(self, sampled: SampledToken) -> bool:
+        """Append a sampled token if it is the next in sequence, and return whether it was.
+
+        A duplicate of an earlier token, caused by a retry, is ignored.
+        """
+        if sampled.position != len(self.tokens):
             return False
-        self.tokens.append(drawn.token)
-        self._is_copied = drawn.is_copied
+        self.tokens.append(sampled.token)
+        self._is_copied = sampled.is_copied
         return True
 
     def follow(self, wanted: Route, loaded: Container[tuple[NodeId, int]]) -> None:
-        """Take a planned route. A stage that is still there moves once its cache is copied."""
+        """Switch to a new route, but delay each planned handover until the KV cache is copied.
+
+        If a stage's current node is still usable and its successor lacks the full KV cache, the
+        current node keeps serving and the successor becomes its standby.
+
+        Args:
+            wanted: The route according to the controller's latest directory.
+            loaded: The (node, stage) pairs of all usable replicas.
+        """
         route = list(wanted)
-        for stage, (node, spare) in enumerate(self.route):
-            heir = wanted[stage][0]
-            is_warm = heir == spare and self._is_copied
-            if heir != node and not is_warm and (node, stage) in loaded:
-                route[stage] = node, heir
+        for stage, (node, standby) in enumerate(self.route):
+            successor = wanted[stage][0]
+            is_warm = successor == standby and self._is_copied
+            if successor != node and not is_warm and (node, stage) in loaded:
+                route[stage] = node, successor
         self.route = tuple(route)
 
     def begin(self) -> list[Step]:
+        """Return the steps that process the whole prompt (prefill) and sample the first token."""
         return self._steps(0)
 
     def proceed(self) -> list[Step]:
-        """For the newest token."""
-        return self._steps(self._pieces(0 if not self.generated else len(self.tokens) - 1)[-1])
+        """Return the step that processes the newest token and samples the next one.
+
+        Before the first token has been generated, this is the last chunk of the prompt.
+        """
+        return self._steps(
+            self._chunk_starts(0 if not self.generated else len(self.tokens) - 1)[-1]
+        )
 
     def retry(self) -> list[Step]:
-        """The same again, after a stage was lost or stood still."""
+        """Return the latest step as a new attempt, after a stage has failed or timed out."""
         self.attempt += 1
         return self.proceed()
 
     def on_miss(self, miss: CacheMiss) -> list[Step]:
+        """Return the steps that replay the tokens missing from a stage's KV cache.
+
+        A miss reported for an earlier attempt is stale and yields no steps.
+        """
         if miss.attempt != self.attempt:
             return []
         self.attempt += 1
         return self._steps(min(miss.held, len(self.tokens) - 1))
 
-    def _pieces(self, position: int) -> list[int]:
-        """Where each step from a position on begins."""
+    def _chunk_starts(self, position: int) -> list[int]:
+        """Return the start position of each step needed to process the tokens from
+        `position` on.
+        """
         prompt = self.prompt_tokens
         end = len(self.tokens)
         aligned = range(position - position % CHUNK_TOKENS, prompt, CHUNK_TOKENS)
@@ -115,11 +166,12 @@ class Generation:
         return [*(aligned if position < prompt else ()), *rest]
 
     def _steps(self, position: int) -> list[Step]:
-        begins = self._pieces(position)
+        """Build the steps for all tokens from `position` on. Only the last step samples a token."""
+        begins = self._chunk_starts(position)
         last = len(self.tokens)
         return [
             Step(
-                *self._names,
+                *self._ids,
                 attempt=self.attempt,
                 client=self._client,
                 route=self.route,
@@ -135,15 +187,24 @@ class Generation:
 
 
 class StopFilter:
-    """What may be said of a text that grows: no half character, and nothing of a stop string."""
+    """Filters streamed text so that no stop string or incomplete character reaches the client.
+
+    Text that could be the beginning of a stop string is held back until later tokens decide it.
+    """
 
     def __init__(self, stops: tuple[str, ...]) -> None:
         self._stops = [stop for stop in stops if stop]
         self._emitted = 0
         self.has_stopped = False
+        """Whether a complete stop string has appeared, which ends the response."""
 
     def advance(self, text: str, *, is_final: bool = False) -> str:
-        """The new part of the whole text so far."""
+        """Return the part of the text that is safe to emit and has not been emitted yet.
+
+        Args:
+            text: All text generated so far.
+            is_final: True if no more text will follow, so that nothing needs to be held back.
+        """
         hits = [at for stop in self._stops if (at := text.find(stop)) >= 0]
         if hits:
             text = text[: min(hits)]

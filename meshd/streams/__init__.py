@@ -1,4 +1,6 @@
-"""Streams between programs on two nodes, without I/O: `meshd/daemon/applications` carries them.
+"""Reliable byte streams between programs on two nodes, written sans-I/O.
 
-`connection` makes ordered bytes of packets; `exposure` says what a node lets others reach.
+`connection` implements a TCP-like ordered stream on top of the mesh's packets. `exposure` decides
+which hosts and ports other nodes may reach through a tunnel. `meshd.daemon.applications` does the
+I/O for both.
 """

@@ -1,4 +1,7 @@
-"""What a node lets other nodes reach, and how people write ports, hosts and forwards."""
+"""The allowlist of hosts and ports that other nodes may reach through a tunnel to this node.
+
+The module also parses the arguments of `meshd expose` and `meshd forward`.
+"""
 
 from __future__ import annotations
 
@@ -15,23 +18,30 @@ from protocols.types import NodeId
 Transport: TypeAlias = Literal["tcp", "udp"]
 
 LOCALHOST = "localhost"
+"""The default host of a tunnel: the loopback address of the node at the far end."""
+
 PUBLIC = "public"
-"""As a host: every address of the Internet, and none of a private network or of this machine."""
+"""Special host name that matches every public Internet address, but no private or local one."""
 
 _FIELD = re.compile(r"\[([^\]]*)\](?::|$)|([^:]*)(?::|$)")
+"""Pattern for one colon-separated field, which may be an IPv6 address in square brackets."""
+
 _NAME = re.compile(r"[a-z0-9_]([a-z0-9_.-]{0,251}[a-z0-9])?", re.ASCII)
+"""Pattern for a lower-case host name of up to 253 characters."""
 
 
 class Exposure(msgspec.Struct, frozen=True):
-    """Ports of a host that other nodes may reach through this one."""
+    """An allowlist rule: a host and a range of ports that other nodes may reach through
+    this node.
+    """
 
     host: str
-    """A name, an address, a network, or PUBLIC."""
+    """A host name, an IP address, a network in CIDR notation, or `PUBLIC`."""
     first_port: int
     last_port: int
     transport: Transport
     nodes: tuple[NodeId, ...] = ()
-    """Those that may; all nodes of the mesh if empty."""
+    """The nodes that may use this rule. If empty, every node of the mesh may."""
 
     def __str__(self) -> str:
         ports = "-".join(map(str, dict.fromkeys((self.first_port, self.last_port))))
@@ -39,12 +49,16 @@ class Exposure(msgspec.Struct, frozen=True):
         return f"{host}:{ports}/{self.transport}"
 
     def may_admit(self, host: str) -> bool:
-        """Whether it is worth looking a host up: no other name is, for any node that asks."""
+        """Return whether this rule could allow `host`, judging by the name before it is resolved.
+
+        A name that no rule could allow is never resolved, so other nodes cannot make this node look
+        up arbitrary names.
+        """
         is_range = self.host == PUBLIC or _is_network(self.host)
         return is_range or self.host == host.lower() or _is_network(host)
 
     def admits(self, host: str, address: str) -> bool:
-        """Whether it covers an address that was found for a host."""
+        """Return whether this rule allows connecting to `address`, to which `host` has resolved."""
         ip = ipaddress.ip_address(address)
         ip = getattr(ip, "ipv4_mapped", None) or ip
         if self.host == PUBLIC:
@@ -59,7 +73,7 @@ class Exposure(msgspec.Struct, frozen=True):
 def exposures_for(
     exposures: Iterable[Exposure], node: NodeId, transport: str, port: int
 ) -> list[Exposure]:
-    """Those by which a node may reach this port, at some host."""
+    """Return the rules that let `node` reach the given port and transport, on whatever host."""
     return [
         each
         for each in exposures
@@ -70,41 +84,54 @@ def exposures_for(
 
 
 def parse_exposure(text: str) -> Exposure:
-    """`[HOST:]PORT[-PORT][/udp]`. Raises InputError "bad-port"."""
+    """Parse an argument of `meshd expose`, which has the form `[HOST:]PORT[-PORT][/udp]`.
+
+    Raises:
+        InputError: "bad-port" if the text does not have this form.
+    """
     fields, transport = _split(text)
     host = fields[0].lower() if len(fields) > 1 else LOCALHOST
     if len(fields) > 2 or not (_is_network(host) or _NAME.fullmatch(host)):
         forms = "80, 5000-5010/udp, db.internal:5432, 10.0.0.0/8:22, [::1]:80 or public:443"
-        raise InputError("bad-port", f"{text!r} is no [HOST:]PORT; write it as {forms}")
+        raise InputError("bad-port", f"{text!r} is not a valid [HOST:]PORT; examples: {forms}")
     first, dash, last = fields[-1].partition("-")
     ports = _port(first, text), _port(last if dash else first, text)
     return Exposure(host, min(ports), max(ports), transport)
 
 
 class Forward(msgspec.Struct, frozen=True):
-    """A port here that leads to a port of a host, as a node sees it."""
+    """A port forwarding rule: traffic to `bind:local_port` here goes through `node` to
+    `host:port`.
+    """
 
     bind: str
     local_port: int
+    """The port to listen on, or 0 to let the system choose a free one."""
     node: str
     host: str
+    """The destination host, which is resolved on `node`."""
     port: int
     transport: Transport
 
 
 def parse_forward(text: str) -> Forward:
-    """`[BIND:]PORT:NODE[:HOST]:PORT[/udp]`, as ssh has it. Raises InputError "bad-port"."""
+    """Parse an argument of `meshd forward`: `[BIND:]PORT:NODE[:HOST]:PORT[/udp]`, as in `ssh -L`.
+
+    Raises:
+        InputError: "bad-port" if the text does not have this form.
+    """
     fields, transport = _split(text)
     bind = "127.0.0.1" if fields[0].isdecimal() else fields.pop(0)
     if len(fields) not in (3, 4) or not all((bind, *fields)):
         forms = "8080:Tokyo:80, 5353:Tokyo:53/udp or 5432:Tokyo:db.internal:5432"
-        raise InputError("bad-port", f"{text!r} is no PORT:NODE:PORT; write it as {forms}")
+        raise InputError("bad-port", f"{text!r} is not a valid PORT:NODE:PORT; examples: {forms}")
     host = fields[2] if len(fields) == 4 else LOCALHOST
     local_port = _port(fields[0], text, least=0)
     return Forward(bind, local_port, fields[1], host, _port(fields[-1], text), transport)
 
 
 def _split(text: str) -> tuple[list[str], Transport]:
+    """Split an argument into its colon-separated fields and its transport, by default "tcp"."""
     rest = text.strip()
     transport: Transport = "udp" if rest.lower().endswith("/udp") else "tcp"
     rest = re.sub(r"(?i)/(tcp|udp)$", "", rest)
@@ -114,7 +141,8 @@ def _split(text: str) -> tuple[list[str], Transport]:
 
 def _port(field: str, text: str, least: int = 1) -> int:
     if not (field.isdecimal() and len(field) <= 5 and least <= int(field) <= 65_535):
-        raise InputError("bad-port", f"{field!r} in {text!r} is no port: they go from 1 to 65535")
+        message = f"{field!r} in {text!r} is not a port; use a number from 1 to 65535"
+        raise InputError("bad-port", message)
     return int(field)
 
 

@@ -1,9 +1,12 @@
-"""Moving clients of a served model, beside fibre to the nearest region on the ground.
+"""Simulate moving clients of a served model, and compare their latency with terrestrial fibre.
 
-Satellites are chosen by the keeper's own assigner, for every hand-over of every client. Around a
-sample of hand-overs the frames go event by event through the client's own `FrameSession`; all other
-frames follow by arithmetic, from the light time at each second. Software takes no time here, links
-have no rate, and replicas no queue: `busiest` says how far that holds.
+The real `ReplicaAssigner` chooses the satellite at every handover of every client. Around a random
+sample of the handovers, frames are simulated event by event through the real `FrameSession`. The
+latency of all other frames is calculated from the light time at each second. The baseline is fibre
+to the nearest data centre.
+
+The model ignores software overhead, link rates and queueing between clients at a replica.
+`ClientsOutcome.busiest` shows how far ignoring that queueing is justified.
 """
 
 from __future__ import annotations
@@ -38,11 +41,11 @@ from protocols.serve import Directory, Inferred, ReplicaAssignment
 from protocols.types import MILLISECOND, SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant, NodeId
 from sim.engine.links import HANDSHAKE_LIGHT_TIMES
 
-HANDSHAKE_LIGHT_TIMES = HANDSHAKE_LIGHT_TIMES + 2
-"""Until both ends have the link and have heard each other's hello."""
+LINK_SETUP_LIGHT_TIMES = HANDSHAKE_LIGHT_TIMES + 2
+"""One-way light times until both ends have a new link and have received each other's hello."""
 
 FIBRE_INDEX = 1.468
-"""Light in glass is slower by this factor."""
+"""Refractive index of optical fibre: the factor by which light is slower than in vacuum."""
 
 REGIONS = (
     *("London", "Paris", "Frankfurt", "Madrid", "Milan", "Stockholm", "Warsaw", "Dubai"),
@@ -50,75 +53,105 @@ REGIONS = (
     *("Sydney", "Melbourne", "Johannesburg", "Cape Town", "Sao Paulo", "Santiago", "Mexico City"),
     *("Dallas", "Chicago", "Washington", "Montreal", "Los Angeles", "San Francisco", "Seattle"),
 )
-"""Cities taken to have a data centre."""
+"""Cities that are assumed to have a data centre, for the comparison with fibre."""
 
 SPEEDS_KM_H = (35.0, 100.0, 900.0)
-"""A ship, a drone, an aircraft."""
+"""Speeds from which each client's is sampled: those of a ship, a drone and an aircraft."""
 
 LATITUDE_MAX_DEG = 45.0
+"""Maximum latitude, north or south, of the points and cities at which clients start."""
+
 AROUND_NS = SECOND
-"""Frames are simulated for so long before and after a hand-over."""
+"""Time before and after a sampled handover during which individual frames are simulated."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClientLoad:
+    """The workload of the moving-clients benchmark."""
+
     clients: int = 1_000
     frames_hz: int = 10
+    """Number of frames that each client sends per second."""
     sampled: int = 1_000
+    """Number of handovers around which individual frames are simulated."""
     model_ns: Duration = 5 * MILLISECOND
+    """Time that a replica takes to compute one frame."""
     loading_ns: Duration = 5 * SECOND
+    """Time that a satellite takes to load the model."""
 
 
 class Switch(NamedTuple):
-    """One hand-over, with the light times of its instant."""
+    """One handover of a client from one satellite to the next, with the light times at
+    that moment.
+    """
 
     at: Instant
     before: int
+    """Site index of the old satellite."""
     after: int
+    """Site index of the new satellite."""
     before_ns: Duration
+    """One-way light time between the client and the old satellite."""
     after_ns: Duration
+    """One-way light time between the client and the new satellite."""
     dark_ns: Duration
-    """From the old satellite's setting to this instant: neither served."""
+    """Time from the old satellite's setting to the handover, when neither serves; 0 if they
+    overlap.
+    """
     unseen_ns: Duration
-    """Of its greeting, what a second antenna could not do beforehand."""
+    """The part of the new link's handshake that a second antenna cannot do before the handover."""
 
     @property
     def greeting_ns(self) -> Duration:
-        return HANDSHAKE_LIGHT_TIMES * self.after_ns
+        """Duration of the handshake that sets up the link to the new satellite."""
+        return LINK_SETUP_LIGHT_TIMES * self.after_ns
 
     def outage_ns(self, antennas: int) -> Duration:
+        """Return how long after the handover a client with this many antennas waits for
+        its link.
+        """
         return self.greeting_ns if antennas == 1 else self.unseen_ns
 
 
 class SampledSwitch(NamedTuple):
+    """The result of simulating individual frames around one handover."""
+
     frames: int
     lost: int
     gap_ns: Duration
-    """The longest round trip around it, less the last before it."""
+    """The longest round trip around the handover, minus the last round trip before it."""
     greeting_ns: Duration
+    """Duration of the handshake that sets up the link to the new satellite."""
 
 
 @dataclass(slots=True)
 class ClientsOutcome:
+    """The results of the moving-clients benchmark, over all clients."""
+
     frames: int = 0
     switches: list[Switch] = field(default_factory=list)
     samples: dict[int, list[SampledSwitch]] = field(default_factory=dict)
-    """By the number of antennas."""
+    """The results of the sampled handovers, keyed by the client's number of antennas (1 or 2)."""
     orbit_ms: list[FloatArray] = field(default_factory=list)
+    """One array per client: the round-trip light time to its serving satellite at each second."""
     region_km: list[FloatArray] = field(default_factory=list)
-    """Of each client, at each second: its round trip of light, and the way to a region."""
+    """One array per client: the great-circle distance to the nearest data centre at each second."""
     busiest: int = 0
-    """The most clients that one satellite had at the start of a minute."""
+    """The largest number of clients on one satellite, sampled at the start of each minute."""
 
 
 def fibre_round_trip_ms(distance_km: FloatArray, detour: float) -> FloatArray:
+    """Return the round-trip time over a fibre that is `detour` times as long as the distance."""
     return 2e3 * distance_km * detour * FIBRE_INDEX / SPEED_OF_LIGHT_KM_S
 
 
 def simulate_clients(
     plan: ContactPlan, policy: LinkPolicy, load: ClientLoad, seed: int
 ) -> ClientsOutcome:
-    """Over the whole plan. Half of the clients start near a region, half anywhere."""
+    """Simulate moving clients for the whole duration of a contact plan.
+
+    Half of the clients start near a data centre, and the other half at uniformly random points.
+    """
     assert plan.trajectory is not None
     rng = Random(seed)
     outcome = ClientsOutcome()
@@ -147,6 +180,7 @@ def simulate_clients(
 
 
 def _course(rng: Random, start: Instant, *, is_near: bool) -> RegionSpec:
+    """Sample a client's start point, speed and heading. If `is_near`, start near a data centre."""
     height = math.sin(math.radians(LATITUDE_MAX_DEG))
     latitude = math.degrees(math.asin(rng.uniform(-height, height)))
     longitude = rng.uniform(-180, 180)
@@ -161,7 +195,9 @@ def _course(rng: Random, start: Instant, *, is_near: bool) -> RegionSpec:
 
 
 class _Client:
-    """A node is called by the number of its site."""
+    """One moving client and the satellites that it sees. A node's id is its site index as
+    a string.
+    """
 
     def __init__(self, plan: ContactPlan, policy: LinkPolicy, region: RegionSpec) -> None:
         assert plan.trajectory is not None
@@ -173,30 +209,38 @@ class _Client:
         self._coverage = PlaceCoverage(dict.fromkeys(passes, 0), passes)
 
     def light_ns(self, sites: IntArray, instants: IntArray) -> FloatArray:
+        """Return the one-way light time from the client to each site at the corresponding
+        instant.
+        """
         ground = region_centre(self.region, instants) * region_radius_km(self.region)
         away = self._trajectory.site_positions_km(sites, instants) - ground
         return np.asarray(np.linalg.norm(away, axis=-1) / SPEED_OF_LIGHT_KM_S * SECOND)
 
     def follow(self, loading_ns: Duration) -> tuple[int, list[Switch]]:
-        """The first satellite, and all hand-overs. The keeper looks whenever it has a reason."""
-        seating = ReplicaAssigner("", [0], spares=False)
+        """Return the client's first satellite and all its handovers until the end of the plan.
+
+        The assigner is run only at times when an assignment may change.
+        """
+        assigner = ReplicaAssigner("", [0], keeps_standbys=False)
         now = self._plan.start
         switches = list[Switch]()
         ready_at: dict[NodeId, Instant] = {}
         first = 0
         while now < self._plan.end:
             loaded = {node for node, at in ready_at.items() if at <= now}
-            for change in seating.advance(self._coverage, partial(_is_among, loaded), now):
+            for change in assigner.advance(self._coverage, partial(_is_among, loaded), now):
                 if change.before is None:
                     first = int(change.after)
                 else:
                     switches.append(self._switch(change.before, change.after, now))
-            (seat,) = seating.assignments
-            stay = self._coverage.pass_at(seat.holder, now)
+            (assignment,) = assigner.assignments
+            stay = self._coverage.pass_at(assignment.holder, now)
             due = now + SECOND if stay is None else max(stay[1] - AHEAD_NS, now + SECOND)
-            if seat.successor is not None and seat.switch_at is not None:
-                ready_at = {seat.successor: ready_at.get(seat.successor, now + loading_ns)}
-                due = max(seat.switch_at, ready_at[seat.successor], now + 1)
+            if assignment.successor is not None and assignment.switch_at is not None:
+                ready_at = {
+                    assignment.successor: ready_at.get(assignment.successor, now + loading_ns)
+                }
+                due = max(assignment.switch_at, ready_at[assignment.successor], now + 1)
             now = due
         return first, switches
 
@@ -205,7 +249,7 @@ class _Client:
         before_ns, after_ns = map(round, self.light_ns(sites, np.array([at, at])).tolist())
         ends = [finish for begin, finish in self._coverage.passes[before] if begin <= at]
         risen, _ = self._coverage.pass_at(after, at) or (at, at)
-        unseen_ns = max(0, risen + HANDSHAKE_LIGHT_TIMES * after_ns - at)
+        unseen_ns = max(0, risen + LINK_SETUP_LIGHT_TIMES * after_ns - at)
         dark_ns = max(0, at - max(ends, default=at))
         return Switch(at, int(before), int(after), before_ns, after_ns, dark_ns, unseen_ns)
 
@@ -215,10 +259,10 @@ def _is_among(loaded: set[NodeId], node: NodeId, stage: int) -> bool:
 
 
 class _FramesAround:
-    """The frames of one client around one hand-over.
+    """Discrete-event simulation of one client's frames around one handover.
 
-    What is in the air when a link ends is lost; custody sends it again, over the other satellite
-    and the lasers between the two.
+    A packet that is in flight when the old link ends is lost. Custody transfer then retransmits it
+    through the new satellite and the laser links between the two satellites.
     """
 
     def __init__(self, plan: ContactPlan, switch: Switch, antennas: int, load: ClientLoad) -> None:
@@ -240,7 +284,7 @@ class _FramesAround:
         self._order = count()
         self._free_at: dict[NodeId, Instant] = {}
         self._camera: list[Instant] = []
-        """When the frames were taken that the session has had no room for."""
+        """Capture times of the frames that are waiting for room in the session's window."""
         self._round_trips: list[tuple[Instant, Duration]] = []
 
     def run(self, rng: Random) -> SampledSwitch:
@@ -250,7 +294,7 @@ class _FramesAround:
         instants = range(begin, switch.at + AROUND_NS, interval_ns)
         for at in instants:
             self._at(at, self._camera.append)
-        self._at(switch.at, lambda now: None)  # the client's own timer
+        self._at(switch.at, lambda now: None)  # Wake the client at the handover time.
         while self._events:
             now, _, happen = heapq.heappop(self._events)
             happen(now)
@@ -264,6 +308,7 @@ class _FramesAround:
         heapq.heappush(self._events, (at, next(self._order), happen))
 
     def _pump(self, now: Instant) -> None:
+        """Collect finished frames, submit waiting ones, and schedule their arrival at a replica."""
         self._round_trips += [(at, now - at) for at in self._taken()]
         while self._camera and self._session.has_room:
             self._session.offer(b"", self._camera.pop(0))
@@ -285,7 +330,10 @@ class _FramesAround:
         self._at(self._crossed(node, done), partial(self._session.on_reply, node, reply))
 
     def _crossed(self, node: NodeId, at: Instant) -> Instant:
-        """When a packet between the client and this satellite arrives, either way."""
+        """Return the arrival time of a packet sent at `at` between the client and a satellite.
+
+        The delay is the same in both directions.
+        """
         if node == self._old and at + self._switch.before_ns <= self._old_ends:
             return at + self._switch.before_ns
         detour_ns = self._lasers_ns if node == self._old else 0

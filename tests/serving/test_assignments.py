@@ -1,4 +1,4 @@
-"""Seats follow the sky, and clients read them by their own clock."""
+"""Replica assignments follow the satellite passes, and clients switch on their own clocks."""
 
 from __future__ import annotations
 
@@ -12,62 +12,73 @@ from protocols.types import MILLISECOND, SECOND, Cid, NodeId
 A, B, C, D = map(NodeId, "abcd")
 
 
-def outlook(**passes: tuple[int, int]) -> PlaceCoverage:
+def coverage_with(**passes: tuple[int, int]) -> PlaceCoverage:
     spans = {NodeId(node): [(a * SECOND, b * SECOND)] for node, (a, b) in passes.items()}
     return PlaceCoverage(dict.fromkeys(spans, 0), spans)
 
 
 def follow(
-    seating: ReplicaAssigner, sky: PlaceCoverage, seconds: range, slow: str = ""
+    assigner: ReplicaAssigner, sky: PlaceCoverage, seconds: range, slow: str = ""
 ) -> list[tuple]:
-    steps = (seating.advance(sky, lambda node, _: node != slow, at * SECOND) for at in seconds)
+    steps = (assigner.advance(sky, lambda node, _: node != slow, at * SECOND) for at in seconds)
     return [(change.at / SECOND, change.after, change.why) for step in steps for change in step]
 
 
 def test_the_longest_stay_serves_and_its_successor_takes_over_before_it_sets() -> None:
-    sky = outlook(a=(0, 100), b=(0, 300), c=(200, 400), d=(280, 700))
-    seating = ReplicaAssigner("", [0], spares=False)
-    assert follow(seating, sky, range(240)) == [(0, B, "begun")]
-    assert seating.assignments == [ReplicaAssignment("", 0, B)]
-    follow(seating, sky, range(240, 241))
-    assert seating.assignments == [ReplicaAssignment("", 0, B, D, 300 * SECOND - MARGIN_NS)]
-    assert follow(seating, sky, range(241, 600)) == [(299.5, D, "left")]
+    sky = coverage_with(a=(0, 100), b=(0, 300), c=(200, 400), d=(280, 700))
+    assigner = ReplicaAssigner("", [0], keeps_standbys=False)
+    assert follow(assigner, sky, range(240)) == [(0, B, "begun")]
+    assert assigner.assignments == [ReplicaAssignment("", 0, B)]
+    follow(assigner, sky, range(240, 241))
+    assert assigner.assignments == [ReplicaAssignment("", 0, B, D, 300 * SECOND - MARGIN_NS)]
+    assert follow(assigner, sky, range(241, 600)) == [(299.5, D, "left")]
 
 
 def test_a_satellite_that_rises_at_the_last_moment_follows_only_if_no_other_does() -> None:
-    sky = outlook(a=(0, 100), b=(50, 200), c=(100, 900))
-    assert follow(ReplicaAssigner("", [0], spares=False), sky, range(101))[1] == (99.5, B, "left")
+    sky = coverage_with(a=(0, 100), b=(50, 200), c=(100, 900))
+    assert follow(ReplicaAssigner("", [0], keeps_standbys=False), sky, range(101))[1] == (
+        99.5,
+        B,
+        "left",
+    )
 
 
 def test_with_one_antenna_the_switch_is_where_the_contacts_meet() -> None:
     changes = follow(
-        ReplicaAssigner("", [0], spares=False), outlook(a=(0, 90), b=(90, 200)), range(100)
+        ReplicaAssigner("", [0], keeps_standbys=False),
+        coverage_with(a=(0, 90), b=(90, 200)),
+        range(100),
     )
     assert changes == [(0, A, "begun"), (90, B, "left")]
 
 
 def test_a_holder_stays_over_a_gap_and_while_its_successor_is_not_loaded() -> None:
-    sky = outlook(a=(0, 50), b=(200, 250), c=(300, 400))
-    changes = follow(ReplicaAssigner("", [0], spares=False), sky, range(350), slow="b")
+    sky = coverage_with(a=(0, 50), b=(200, 250), c=(300, 400))
+    changes = follow(ReplicaAssigner("", [0], keeps_standbys=False), sky, range(350), slow="b")
     assert changes == [(0, A, "begun"), (300, C, "left")]
 
 
-def test_three_nodes_share_three_stages_and_their_spares() -> None:
-    seating = ReplicaAssigner("", [0, 1, 2], spares=True)
-    follow(seating, PlaceCoverage({A: 0, B: 0, C: 0}, {}), range(3))
-    assert [seat.holder for seat in seating.assignments] == [A, B, C]
-    assert all(seat.successor not in (None, seat.holder) for seat in seating.assignments)
-    spare = seating.assignments[1].successor
-    assert follow(seating, PlaceCoverage({A: 0, C: 0}, {}), range(3, 5)) == [(3, spare, "lost")]
-    assert all({seat.holder, seat.successor} == {A, C} for seat in seating.assignments)
-    assert follow(seating, PlaceCoverage({}, {}), range(5, 7)) == []
+def test_three_nodes_share_three_stages_and_their_standbys() -> None:
+    assigner = ReplicaAssigner("", [0, 1, 2], keeps_standbys=True)
+    follow(assigner, PlaceCoverage({A: 0, B: 0, C: 0}, {}), range(3))
+    assert [assignment.holder for assignment in assigner.assignments] == [A, B, C]
+    assert all(
+        assignment.successor not in (None, assignment.holder) for assignment in assigner.assignments
+    )
+    standby = assigner.assignments[1].successor
+    assert follow(assigner, PlaceCoverage({A: 0, C: 0}, {}), range(3, 5)) == [(3, standby, "lost")]
+    assert all(
+        {assignment.holder, assignment.successor} == {A, C} for assignment in assigner.assignments
+    )
+    assert follow(assigner, PlaceCoverage({}, {}), range(5, 7)) == []
 
 
-def test_without_a_sky_a_seat_moves_only_to_a_node_that_is_much_nearer() -> None:
-    seating, ms = ReplicaAssigner("", [0], spares=False), MILLISECOND
-    follow(seating, PlaceCoverage({A: 20 * ms, B: 30 * ms}, {}), range(2))
-    assert follow(seating, PlaceCoverage({B: 15 * ms, A: 20 * ms}, {}), range(2, 5)) == []
-    assert follow(seating, PlaceCoverage({B: 5 * ms, A: 20 * ms}, {}), range(5, 8)) == [
+def test_without_a_constellation_a_replica_moves_only_to_a_node_that_is_much_nearer() -> None:
+    assigner = ReplicaAssigner("", [0], keeps_standbys=False)
+    ms = MILLISECOND
+    follow(assigner, PlaceCoverage({A: 20 * ms, B: 30 * ms}, {}), range(2))
+    assert follow(assigner, PlaceCoverage({B: 15 * ms, A: 20 * ms}, {}), range(2, 5)) == []
+    assert follow(assigner, PlaceCoverage({B: 5 * ms, A: 20 * ms}, {}), range(5, 8)) == [
         (5, B, "left")
     ]
 
@@ -82,29 +93,31 @@ def test_a_client_switches_by_its_clock_and_falls_back_to_any_loaded_node() -> N
 
 def test_a_route_is_that_of_the_nearest_place() -> None:
     spec = ModelSpec(1, "m", "chat", (ModelPart(Cid("x")),) * 2, 0)
-    seats = (
+    assignments = (
         ReplicaAssignment("far", 0, A),
         ReplicaAssignment("far", 1, B),
         ReplicaAssignment("near", 0, C, A),
         ReplicaAssignment("near", 1, D),
     )
-    directory, delays = Directory("m", spec, seats, ((B, 1),)), {A: 9, C: 1}
+    directory = Directory("m", spec, assignments, ((B, 1),))
+    delays = {A: 9, C: 1}
     assert route_of(directory, delays, (), 0) == ((C, A), (D, B))
     assert route_of(directory, delays, (C, D), 0) == ((A, None), (B, None))
     assert route_of(directory, delays, (B, D), 0) is None
 
 
-def test_a_node_is_silent_after_its_pulses_and_a_far_one_later() -> None:
-    liveness, when = Liveness(), {}
-    for pulse in range(1, 20):
-        liveness.on_pulses({A: 0, B: SECOND, C: 0})
+def test_a_node_is_silent_after_missed_heartbeats_and_a_far_one_later() -> None:
+    liveness = Liveness()
+    when = {}
+    for heartbeat in range(1, 20):
+        liveness.on_heartbeats({A: 0, B: SECOND, C: 0})
         liveness.on_heard(C)
-        when = dict.fromkeys(liveness.silent, pulse) | when
+        when = dict.fromkeys(liveness.silent, heartbeat) | when
     assert when == {A: UNANSWERED_MAX + 1, B: UNANSWERED_MAX + 6}
     assert liveness.on_heard(A) and liveness.silent == {B}
 
 
-def test_a_quota_admits_its_rate_of_each_client_and_says_when_again() -> None:
+def test_a_quota_admits_its_rate_of_each_client_and_returns_the_wait() -> None:
     quota = RequestQuota(10)
     waits = [quota.admit(A, step * MILLISECOND) for step in range(5_001)]
     assert waits.count(0) == 10 + 50  # the bucket, and five seconds

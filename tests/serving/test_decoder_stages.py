@@ -1,4 +1,4 @@
-"""Stages compute what the equations of their decoder say; a spare goes on with the same bits."""
+"""Model stages match a NumPy reference, and a standby continues with bit-identical results."""
 
 from __future__ import annotations
 
@@ -29,6 +29,7 @@ from protocols.errors import MeshError
 from protocols.serve import Sampling
 
 TOKENS = np.random.default_rng(2).integers(0, 96, 40).tolist()
+"""Random token ids that serve as the input sequence."""
 
 
 def stage_of(folder: Path, layers: range, bits: int) -> DecoderStage:
@@ -63,7 +64,8 @@ def test_a_chain_of_stages_gives_the_logits_of_the_equations(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    folder, seen = write_decoder(tmp_path / "m", kind, **more), []
+    folder = write_decoder(tmp_path / "m", kind, **more)
+    seen = []
     monkeypatch.setattr(decoder_stage, "sample_token", lambda logits, *_: seen.append(logits) or 0)
     stages = [stage_of(folder, range(layer, layer + 1), bits) for layer in range(LAYERS)]
     for begin, end in ((0, 20), (20, 38), (38, 39), (20, 38), (39, 40)):
@@ -75,22 +77,24 @@ def test_a_chain_of_stages_gives_the_logits_of_the_equations(
 
 
 @pytest.mark.parametrize("bits", [32, 8, 4])
-def test_a_spare_goes_on_with_the_same_bits(bits: int, tmp_path: Path) -> None:
+def test_a_standby_continues_with_bit_identical_results(bits: int, tmp_path: Path) -> None:
     folder = write_decoder(tmp_path / "m")
-    holder, spare = (stage_of(folder, range(2), bits) for _ in "ab")
+    holder, standby = (stage_of(folder, range(2), bits) for _ in "ab")
     for begin, end in ((0, 30), (30, 31)):
-        spare.write_rows(WriteRows(1, begin, step(holder, begin, end).rows))
-    assert step(spare, 31, 32).data == step(holder, 31, 32).data
-    for wrong in (lambda: step(spare, 60, 70), lambda: step(spare, 32, 33, b"odd")):
+        standby.write_rows(WriteRows(1, begin, step(holder, begin, end).rows))
+    assert step(standby, 31, 32).data == step(holder, 31, 32).data
+    for wrong in (lambda: step(standby, 60, 70), lambda: step(standby, 32, 33, b"odd")):
         with pytest.raises(MeshError):
             wrong()
 
 
 @pytest.mark.parametrize(("top_p", "kept"), [(1.0, 4), (0.75, 2), (0.0, 1)])
-def test_tokens_are_drawn_by_the_softmax_of_the_nucleus(top_p: float, kept: int) -> None:
-    chances, sampling = np.array([0.5, 0.3, 0.15, 0.05]), Sampling(5, 0.5, top_p)
-    drawn = [sample_token(0.5 * np.log(chances), sampling, position) for position in range(2_000)]
-    counts, wanted = np.bincount(drawn), chances[:kept] / chances[:kept].sum()
+def test_tokens_are_sampled_from_the_softmax_of_the_nucleus(top_p: float, kept: int) -> None:
+    chances = np.array([0.5, 0.3, 0.15, 0.05])
+    sampling = Sampling(5, 0.5, top_p)
+    sampled = [sample_token(0.5 * np.log(chances), sampling, position) for position in range(2_000)]
+    counts = np.bincount(sampled)
+    wanted = chances[:kept] / chances[:kept].sum()
     assert len(counts) == kept
     assert kept == 1 or chisquare(counts, 2_000 * wanted).pvalue > 0.001
 
@@ -101,7 +105,7 @@ def test_tokens_are_drawn_by_the_softmax_of_the_nucleus(top_p: float, kept: int)
         ({"model_type": "bert"}, "of type 'bert'"),
         ({"num_hidden_layers": 4}, "lack layers.3"),
         ({"hidden_size": "wide"}, "hidden_size"),
-        ({"rope_scaling": {"rope_type": "yarn"}}, "'yarn' is not built"),
+        ({"rope_scaling": {"rope_type": "yarn"}}, "'yarn' is not supported"),
     ],
 )
 def test_a_model_that_cannot_be_built_says_why(change: dict, why: str, tmp_path: Path) -> None:
@@ -111,7 +115,8 @@ def test_a_model_that_cannot_be_built_says_why(change: dict, why: str, tmp_path:
 
 def test_a_config_is_read_as_an_editor_has_saved_it(tmp_path: Path) -> None:
     folder = write_decoder(tmp_path / "m")
-    clean, path = package_decoder(folder, tmp_path).fields, folder / "config.json"
+    clean = package_decoder(folder, tmp_path).fields
+    path = folder / "config.json"
     path.write_text(json.dumps(json.loads(path.read_text()), indent=2), "utf-16", newline="\r\n")
     assert package_decoder(folder, tmp_path).fields == clean
 
@@ -135,7 +140,7 @@ def test_frames_that_wait_together_get_the_answers_that_they_get_alone(body: str
     model = FrameModel(load_session(onnx.parser.parse_model(text).SerializeToString()))
     frames = [pack_tensors({"": [number, -1]}) for number in range(16)]
     alone = [model.run([frame]).frames[0].data for frame in frames]
-    for _ in range(2):  # the trial, then by its outcome
+    for _ in range(2):  # The first run measures batching, and the second uses the result.
         together = model.run(frames)
         assert [reply.data for reply in together.frames] == alone
     assert together.batches is not None and not (together.batches and "Softmax" in body)

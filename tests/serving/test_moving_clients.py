@@ -1,4 +1,4 @@
-"""A few simulated clients: the claims of the benchmark, at a size for every run."""
+"""Check the claims of the moving-clients benchmark with only a few simulated clients."""
 
 from __future__ import annotations
 
@@ -11,13 +11,14 @@ from tests.bench.moving_clients import outcome_of
 
 
 @pytest.mark.long
-def test_hand_overs_lose_no_frame_and_keep_their_gaps() -> None:
+def test_handovers_lose_no_frame_and_keep_their_gaps() -> None:
     outcome = outcome_of(ClientLoad(clients=6), 15 * MINUTE)
-    both, one = outcome.samples[2], outcome.samples[1]
+    both = outcome.samples[2]
+    one = outcome.samples[1]
     assert len(both) == len(one) == len(outcome.switches) >= 12
     assert [sample.lost for sample in both + one] == [0] * len(both + one)
     assert max(sample.gap_ns for sample in both) < 50 * MILLISECOND
     assert max(sample.gap_ns - sample.greeting_ns for sample in one) < 20 * MILLISECOND
     assert max(sample.gap_ns for sample in one) > 20 * MILLISECOND
     away_km = np.concatenate(outcome.orbit_ms) / 2e3 * SPEED_OF_LIGHT_KM_S
-    assert 530 < away_km.min() < away_km.max() < 1_200  # overhead, and at 25 degrees
+    assert 530 < away_km.min() < away_km.max() < 1_200  # from the zenith to 25 degrees elevation

@@ -1,4 +1,4 @@
-"""Models served by real daemons and workers, asked as programs and OpenAI's own package ask."""
+"""End-to-end tests of model serving with real daemons, the Python client and OpenAI's client."""
 
 from __future__ import annotations
 
@@ -38,11 +38,14 @@ from tests.daemon.conftest import DaemonGroup, open_daemons, until
 pytestmark = pytest.mark.long
 
 IMAGES = np.load(DIGITS / "images.npy")[:300]
+"""Digit images that are sent as frames to the example model."""
 
 
 @asynccontextmanager
 async def star(folder: Path, *names: str) -> AsyncIterator[tuple[DaemonGroup, Daemon]]:
-    """A station without slots, linked to these nodes. A fault makes a node's links silent."""
+    """Start a station without slots, linked to each named node. Light emulation allows
+    link faults.
+    """
     async with open_daemons(Config(), folder) as fleet:
         group = DaemonGroup(fleet)
         station = await group.up("station", Config(name="station", slots=0, emulate_light=True))
@@ -68,6 +71,7 @@ async def until_loaded(daemon: Daemon, name: str) -> None:
 
 
 def silence(group: DaemonGroup, name: str) -> None:
+    """Kill a node and black-hole its links, so that its peers see no connection close."""
     group.shared.laboratory.faults.add(frozenset({group.fleet.daemons[name].context.me}))
     group.fleet.kill(name)
 
@@ -76,11 +80,13 @@ async def in_thread(work: Callable[[], Any]) -> Any:
     return await trio.to_thread.run_sync(work, abandon_on_cancel=True)
 
 
-async def test_no_frame_is_lost_with_a_replica_nor_with_the_keepers_restart(tmp_path: Path) -> None:
+async def test_no_frame_is_lost_with_a_replica_or_a_controller_restart(tmp_path: Path) -> None:
     wanted = load_session(DIGITS / "digits.onnx").run(["label"], {"images": IMAGES})[0].tolist()
     async with star(tmp_path, "a", "b", "user") as (group, station):
         await serve(station, package_onnx(DIGITS / "digits.onnx"), "digits", on=["a", "b"])
-        user, read, answers = group.fleet.daemons["user"], [], []
+        user = group.fleet.daemons["user"]
+        read = []
+        answers = []
         await until(lambda: bool(user.api.models.served()))
 
         async def camera() -> AsyncIterator[np.ndarray]:
@@ -112,7 +118,8 @@ async def test_no_frame_is_lost_with_a_replica_nor_with_the_keepers_restart(tmp_
 async def test_a_client_is_told_of_its_quota_and_of_bad_frames(tmp_path: Path) -> None:
     async with star(tmp_path, "a") as (_, station):
         await serve(station, package_onnx(DIGITS / "digits.onnx"), "digits", quota_hz=3.0)
-        mesh, frames = Mesh(station.home), [np.zeros(7), {"images": IMAGES[:2]}, *IMAGES[:30]]
+        mesh = Mesh(station.home)
+        frames = [np.zeros(7), {"images": IMAGES[:2]}, *IMAGES[:30]]
         answers = await in_thread(lambda: list(mesh.infer("digits", frames)))
         codes = [answer.error and answer.error.code for answer in answers]
         assert codes[:3] == ["bad-input", None, None] and "over-quota" in codes
@@ -138,8 +145,10 @@ async def test_limits_refuse_and_odd_messages_end_no_daemon(
     package = package_onnx(DIGITS / "digits.onnx")
     async with star(tmp_path, "a") as (group, station):
         await serve(station, package, "one")
-        kept, a = station.api.applications.serving, group.fleet.daemons["a"].context.me
-        spec, nobody = kept.controllers.kept["one"].deployment.spec, NodeId("nobody")
+        kept = station.api.applications.serving
+        a = group.fleet.daemons["a"].context.me
+        spec = kept.controllers.kept["one"].deployment.spec
+        nobody = NodeId("nobody")
         for odd in (
             Load(replace(spec, id=1), 5),
             Step(spec.id, 1, 0, nobody, ((nobody, None),), 0, 0, 0, b"", silent=(nobody,)),
@@ -153,7 +162,7 @@ async def test_limits_refuse_and_odd_messages_end_no_daemon(
         assert {answer.error and answer.error.code for answer in answers} == {None, "replica-busy"}
         await station.api.models.serve(ServeRequest("two", **package.fields, on=["a"]))
         await until(lambda: station.api.models.served_model("two").code == "replicas-full")
-        with pytest.raises(MeshError, match="keeps 2 models"):
+        with pytest.raises(MeshError, match="already serves 2 models"):
             await station.api.models.serve(ServeRequest("three", **package.fields))
 
 
@@ -184,8 +193,10 @@ def check_protocol(client: openai.OpenAI, ask: Callable[..., Any], wanted: str) 
     stop = " ".join(wanted.split()[5:7])
     stopped = ask(stop=stop).choices[0]
     assert (stopped.message.content, stopped.finish_reason) == (wanted.split(stop)[0], "stop")
-    drawn = [ask(max_tokens=4, temperature=2, seed=n).choices[0].message.content for n in (1, 1, 2)]
-    assert drawn[0] == drawn[1] != drawn[2]
+    sampled = [
+        ask(max_tokens=4, temperature=2, seed=n).choices[0].message.content for n in (1, 1, 2)
+    ]
+    assert sampled[0] == sampled[1] != sampled[2]
     long = [{"role": "user", "content": [{"type": "text", "text": "w1 " * 600}]}]
     for wrong, kind, code in (
         ({"model": "other"}, openai.NotFoundError, "model_not_found"),
@@ -196,10 +207,11 @@ def check_protocol(client: openai.OpenAI, ask: Callable[..., Any], wanted: str) 
         with pytest.raises(kind) as raised:
             ask(**wrong)
         assert raised.value.code == code
-    for _ in range(10):  # more than a stage has caches for: each is freed when its client goes
+    for _ in range(10):  # More than a stage has KV caches for, so a disconnect must free each.
         with ask(stream=True) as abandoned:
             next(abandoned)
-    url, key = str(client.base_url), {"authorization": f"Bearer {client.api_key}"}
+    url = str(client.base_url)
+    key = {"authorization": f"Bearer {client.api_key}"}
     assert status_of(url, "/v1/models") == (401, "no-capability")
     assert status_of(url, "/v1/status", **key) == (403, "capability-refused")
     assert status_of(url, "/v1/models", **key, origin="http://a.example") == (403, "foreign-origin")
@@ -207,7 +219,8 @@ def check_protocol(client: openai.OpenAI, ask: Callable[..., Any], wanted: str) 
 
 
 async def test_openais_package_chats_with_three_nodes_and_one_dies(tmp_path: Path) -> None:
-    folder, words = write_decoder(tmp_path / "tiny"), WORDS[10:80]
+    folder = write_decoder(tmp_path / "tiny")
+    words = WORDS[10:80]
     wanted = greedy(folder, ["User:", *words, "Assistant:"], 80)
     async with star(tmp_path, "a", "b", "c") as (group, station):
         await serve(station, package_decoder(folder, tmp_path, stages=3, bits=32), "tiny")
@@ -222,7 +235,8 @@ async def test_openais_package_chats_with_three_nodes_and_one_dies(tmp_path: Pat
         await in_thread(partial(check_protocol, client, ask, wanted))
 
         def disturbed() -> tuple[str, dict[str, Any]]:
-            victim, text = ask(max_tokens=1).meshd["route"][1], ""
+            victim = ask(max_tokens=1).meshd["route"][1]
+            text = ""
             for number, chunk in enumerate(ask(max_tokens=80, stream=True)):
                 text += chunk.choices[0].delta.content or ""
                 if number == 10:

@@ -1,6 +1,7 @@
-"""Decoders with small random weights, as folders of the model hub; and what they must compute.
+"""Tiny language models with random weights in Hugging Face format, and their expected outputs.
 
-`reference_logits` follows the published equations with NumPy, on whole sequences and without cache.
+`reference_logits` implements the published equations in NumPy, on whole sequences and without a KV
+cache.
 """
 
 from __future__ import annotations
@@ -13,7 +14,19 @@ import numpy as np
 from safetensors.numpy import load_file, save_file
 
 WORDS = ["<end>", "<unk>", "User:", "Assistant:", *(f"w{number}" for number in range(92))]
-WIDTH, HEADS, HEAD, LAYERS = 64, 4, 16, 3
+"""The vocabulary: four special tokens followed by 92 ordinary words."""
+
+WIDTH = 64
+"""Hidden size of the models."""
+
+HEADS = 4
+"""Number of attention heads."""
+
+HEAD = 16
+"""Dimension of one attention head."""
+
+LAYERS = 3
+"""Number of transformer layers."""
 
 LLAMA3_ROPE = {
     "rope_type": "llama3",
@@ -22,10 +35,15 @@ LLAMA3_ROPE = {
     "high_freq_factor": 4.0,
     "original_max_position_embeddings": 64,
 }
+"""A `rope_scaling` configuration of the Llama 3 type."""
 
 
 def write_decoder(folder: Path, kind: str = "llama", spread: float = 0.15, **more: Any) -> Path:
-    """It never ends an answer by itself. At the usual `spread` it magnifies every error."""
+    """Write a tiny model of the given architecture into a new folder, and return the folder.
+
+    The model has no end-of-sequence token, so it never stops by itself. `spread` is the standard
+    deviation of the weights; at the default, the model amplifies any numerical error.
+    """
     folder.mkdir(parents=True)
     config: dict[str, Any] = {"model_type": kind}
     if kind == "gpt2":
@@ -52,7 +70,8 @@ def write_decoder(folder: Path, kind: str = "llama", spread: float = 0.15, **mor
 
 
 def _shapes(kind: str) -> dict[str, tuple[int, ...]]:
-    w, table = WIDTH, (len(WORDS), WIDTH)
+    w = WIDTH
+    table = (len(WORDS), WIDTH)
     if kind == "gpt2":
         layer = {"ln_1": (w,), "ln_2": (w,), "attn.c_attn": (w, 3 * w), "attn.c_proj": (w, w)}
         layer |= {"mlp.c_fc": (w, 2 * w), "mlp.c_proj": (2 * w, w)}
@@ -76,14 +95,14 @@ def _shapes(kind: str) -> dict[str, tuple[int, ...]]:
 
 
 def reference_logits(folder: Path, tokens: list[int]) -> np.ndarray:
-    """After the last token."""
+    """Return the logits that the model in `folder` should produce after the last token."""
     config = json.loads((folder / "config.json").read_text())
     w = {k: v.astype("d") for k, v in load_file(folder / "model.safetensors").items()}
     return (_gpt2 if config["model_type"] == "gpt2" else _llama)(w, config, tokens)[-1]
 
 
 def _attention(q: np.ndarray, k: np.ndarray, v: np.ndarray) -> np.ndarray:
-    """(tokens, heads, head size) each."""
+    """Compute causal attention. Each input has the shape (tokens, heads, head size)."""
     k, v = (np.repeat(each, HEADS // each.shape[1], axis=1) for each in (k, v))
     scores = np.einsum("qhd,khd->hqk", q, k) / np.sqrt(HEAD)
     shares = np.tril(np.exp(scores - scores.max(-1, keepdims=True)))
@@ -112,7 +131,8 @@ def _frequency(pair: int, rope: dict[str, Any] | None) -> float:
     plain = 1e4 ** (-2 * pair / HEAD)
     if rope is None:
         return plain
-    wavelength, old = 2 * np.pi / plain, rope["original_max_position_embeddings"]
+    wavelength = 2 * np.pi / plain
+    old = rope["original_max_position_embeddings"]
     if wavelength < old / rope["high_freq_factor"]:
         return plain
     if wavelength > old / rope["low_freq_factor"]:

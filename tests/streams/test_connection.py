@@ -1,4 +1,4 @@
-"""A connection gives exactly the bytes that were written, whatever the path does to segments."""
+"""A connection delivers exactly the bytes written, despite loss, duplication and reordering."""
 
 from __future__ import annotations
 
@@ -13,18 +13,26 @@ from protocols.stream import SEGMENT_BYTES_MAX, WINDOW_BYTES, Segment, Target
 from protocols.types import MILLISECOND, SECOND
 
 TARGET = Target("tcp", "localhost", 80)
+"""The service that the opening endpoint asks for."""
 
 
 class Path:
-    """Two ends; segments are lost, doubled and reordered, and may pass a link of some rate."""
+    """Two endpoints on a simulated, rate-limited path that loses, duplicates and reorders
+    segments.
+    """
 
     def __init__(self, seed: int, loss: float = 0.0, rate_bps: float = 1e12) -> None:
-        self.rng, self.loss, self.rate_bps = Random(seed), loss, rate_bps
-        self.now, self.sent_bytes, self.queue_ns = SECOND, 0, 0
+        self.rng = Random(seed)
+        self.loss = loss
+        self.rate_bps = rate_bps
+        self.now = SECOND
+        self.sent_bytes = 0
+        self.queue_ns = 0
         self.ends = Connection(1, TARGET, self.now), Connection(1, None, self.now)
         self.read = [bytearray(), bytearray()]
         self._flying: list[tuple[int, int, int, Segment]] = []
-        self._order, self._free_at = count(), [0, 0]
+        self._order = count()
+        self._free_at = [0, 0]
 
     def run(self, seconds: float, *, reads: bool = True) -> None:
         end = self.now + seconds * SECOND
@@ -54,7 +62,8 @@ class Path:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_bytes_arrive_once_and_in_order_over_a_bad_path(seed: int) -> None:
-    path, written = Path(seed, loss=0.2), [b"", b""]
+    path = Path(seed, loss=0.2)
+    written = [b"", b""]
     for _ in range(12):
         side = path.rng.randrange(2)
         data = path.rng.randbytes(path.rng.choice((1, 1_000, 400_000)))
@@ -87,7 +96,8 @@ def test_a_slow_link_is_filled_without_a_long_queue_or_copies() -> None:
 
 
 def test_an_exchange_of_small_messages_needs_no_packet_for_acknowledgements() -> None:
-    near, far = Connection(1, TARGET, SECOND), Connection(1, None, SECOND)
+    near = Connection(1, TARGET, SECOND)
+    far = Connection(1, None, SECOND)
     for turn in range(10):
         sender, receiver = (far, near) if turn % 2 else (near, far)
         sender.write(b"x")

@@ -1,4 +1,4 @@
-"""How targets and forwards are written, and which addresses an exposure covers."""
+"""Tests of the syntax of exposed targets and forwards, and of the addresses that a rule allows."""
 
 from __future__ import annotations
 
@@ -72,7 +72,8 @@ def test_the_address_that_a_name_led_to_decides(
 
 
 def test_node_port_and_transport_must_all_fit() -> None:
-    a, b = NodeId("a"), NodeId("b")
+    a = NodeId("a")
+    b = NodeId("b")
     rules = [replace(parse_exposure("80-81"), nodes=(a,))]
     asked = ((a, "tcp", 81), (b, "tcp", 81), (a, "udp", 81), (a, "tcp", 82))
     assert [bool(exposures_for(rules, *each)) for each in asked] == [True, False, False, False]

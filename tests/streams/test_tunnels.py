@@ -1,4 +1,4 @@
-"""Programs reach each other through real daemons, and nothing that was not exposed."""
+"""Programs connect through tunnels between real daemons, and reach only what was exposed."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ Rows = AsyncIterator[TunnelReport]
 
 @asynccontextmanager
 async def diamond(folder: Path) -> AsyncIterator[tuple[DaemonGroup, Daemon, Daemon, int]]:
-    """near and far, with two relays between them; and the port of a server that echoes."""
+    """Start daemons `near` and `far`, two parallel relays between them, and a TCP echo server."""
 
     async def echo(stream: trio.SocketStream) -> None:
         try:
@@ -62,7 +62,7 @@ async def port_of(rows: Rows) -> int:
 
 
 async def echoed(stream: trio.SocketStream, data: bytes) -> bytes:
-    """Sends all and its end, and reads to the other's end."""
+    """Send all the data followed by EOF, and return everything received until the peer's EOF."""
 
     async def send() -> None:
         await stream.send_all(data)
@@ -102,7 +102,8 @@ async def test_a_forward_leads_only_where_it_may_and_ends_with_its_request(tmp_p
 async def test_a_relay_that_dies_with_packets_in_custody_costs_no_byte(tmp_path: Path) -> None:
     async with diamond(tmp_path) as (group, near, far, port):
         far.api.tunnels.expose(ExposeRequest([str(port)]))
-        data, daemons = Random(1).randbytes(6 << 20), group.fleet.daemons
+        data = Random(1).randbytes(6 << 20)
+        daemons = group.fleet.daemons
 
         async def kill_the_relay_in_use() -> None:
             while not (busy := [n for n in ("one", "two") if daemons[n].node.forwarder.view()[3:]]):
@@ -134,7 +135,7 @@ async def test_datagrams_keep_their_bounds_and_their_senders(tmp_path: Path) -> 
 
 
 async def test_the_proxy_speaks_socks5(tmp_path: Path) -> None:
-    """The bytes are those of RFC 1928."""
+    """Check the proxy against the byte sequences that RFC 1928 specifies."""
 
     async def connect(host: bytes, port: int, command: int = 1) -> tuple[int, trio.SocketStream]:
         stream = await trio.open_tcp_stream("127.0.0.1", local)

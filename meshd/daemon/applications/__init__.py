@@ -1,5 +1,5 @@
-"""What runs above the node and uses its packets: tunnels and served models.
+"""Applications that run in the daemon on top of the node's packets: tunnels and model serving.
 
-The node knows nothing of them, and relays see packets like any other. A daemon imports these
-modules when it first needs one (`loader`).
+The node is unaware of these applications, and relays forward their packets like any others. The
+daemon imports each module only when it is first needed (see `loader`).
 """

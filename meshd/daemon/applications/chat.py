@@ -1,4 +1,9 @@
-"""Answers of a language model at the daemon that its client talks to, token by token."""
+"""Generate language model responses token by token, on the daemon that the client program uses.
+
+This daemon tokenises the prompt, sends each step to the first stage of the model, receives the
+sampled token from the last stage, and decodes the tokens into text. It retries a step when a stage
+fails or does not respond.
+"""
 
 from __future__ import annotations
 
@@ -23,48 +28,68 @@ from protocols.serve import MODEL_STAGES_MAX, CacheMiss, DropCache, Rejected, Sa
 from protocols.types import MILLISECOND, SECOND, Cid, Duration, NodeId
 
 WAIT_S = 60.0
-"""For the keeper, and for a stage that has no node."""
+"""Timeout for the first reply from a model's controller, and for a stage to get a usable
+replica.
+"""
 
 TOKEN_S = 600.0
-"""For one token, which may have a long prompt before it."""
+"""Timeout for generating one token. It is long because the first token includes the whole
+prompt.
+"""
 
 RETRY_NS = 3 * SECOND
-"""A step that was not answered is sent again after so long, then after twice as long."""
+"""Time after which an unanswered step is first retried. Each such retry doubles the time."""
 
 TEXT_S = 10.0
-TEXT_MEMORY_BYTES = 2 << 30
-"""What a chat template and a tokenizer may take."""
+"""Timeout for one call to the tokenizer worker, including rendering the chat template."""
 
-Say = Callable[[str], Awaitable[None]]
-"""Gets each piece of text, and "" each second in which there is none."""
+TEXT_MEMORY_BYTES = 2 << 30
+"""Memory limit of the worker process that runs a model's tokenizer and chat template."""
+
+EmitText = Callable[[str], Awaitable[None]]
+"""Callback that receives each new piece of a response, and "" after each second without text."""
 
 
 @dataclass(frozen=True, slots=True)
 class Question:
+    """A chat request to a served language model."""
+
     model: str
     messages: list[dict[str, str]]
     sampling: SamplingParameters
     tokens_max: int | None = None
+    """Maximum number of tokens to generate, or None to allow as many as fit in the context."""
     stops: tuple[str, ...] = ()
+    """Stop strings: the response ends just before the first one that it would contain."""
 
 
 class AnswerSpeed(msgspec.Struct):
-    """How an answer went, from its first token on. The bound is what the time in the stages and
-    the light time around them allow; a gap is how much longer a token took after a hand-over.
+    """Performance statistics of one language model response, returned in its `meshd` field.
+
+    Rates and means cover the tokens after the first, and are None if there was only one token.
     """
 
     route: list[str]
+    """Name of the node that ran each stage at the end of the response."""
     first_token_ms: float
+    """Time to the first token."""
     tokens_per_s: float | None
     bound_tokens_per_s: float | None
+    """Upper bound on the token rate if only compute time and light time counted."""
     compute_ms: float | None
+    """Mean compute time per token, summed over all stages."""
     light_ms: float | None
+    """Mean predicted light time per token, from the client through all stages and back."""
     hand_overs: int
+    """Number of times the route changed during the response."""
     gap_ms_max: float
+    """The largest extra time that a token took after a handover, compared with the token before."""
 
 
 @dataclass(frozen=True, slots=True)
 class Completion:
+    """Summary of a finished language model response: token counts, why it ended, and its speed."""
+
     prompt_tokens: int
     completion_tokens: int
     finish_reason: Literal["stop", "length"]
@@ -72,17 +97,22 @@ class Completion:
 
 
 class _Tokenizer:
-    """The worker that has the vocabulary of one model, for as long as that is in use here."""
+    """A worker process that runs one model's tokenizer for as long as this daemon uses
+    the model.
+    """
 
     def __init__(self) -> None:
         self.life = trio.CancelScope()
         self.opened = trio.Event()
-        self.error = MeshError("crashed", "the model's tokenizer has ended")
+        self.error = MeshError("crashed", "the model's tokenizer process has exited")
         self.worker: ModelWorker | None = None
         self.stop_tokens: tuple[int, ...] = ()
         self.stop_texts: tuple[str, ...] = ()
 
     async def run(self, client: ModelClient, cid: Cid) -> None:
+        """Fetch the vocabulary blob, start the worker, and keep it running until the
+        client ends.
+        """
         try:
             with self.life:
                 async with model_worker_with(
@@ -101,6 +131,12 @@ class _Tokenizer:
         self.opened.set()
 
     async def ask(self, call: EncodeChat | DecodeTokens) -> tuple[list[int], str]:
+        """Encode messages or decode tokens in the worker, and return the resulting tokens and text.
+
+        Raises:
+            InputError: If the worker rejects the input.
+            MeshError: If the worker could not start, has crashed or timed out.
+        """
         await self.opened.wait()
         if self.worker is None or self.life.cancel_called:
             raise MeshError(self.error.code, self.error.message)
@@ -115,27 +151,38 @@ class _Tokenizer:
 
 
 class Chats:
-    """Answers questions. This daemon alone decides which tokens are said."""
+    """Answers the chat requests that programs send to this daemon, using served language models.
+
+    This daemon, not the replicas, holds the authoritative token sequence of each response.
+    """
 
     def __init__(self, gateway: Gateway) -> None:
         self._gateway = gateway
         self._tokenizers: dict[Cid, _Tokenizer] = {}
 
-    async def answer(self, question: Question, say: Say) -> Completion:
-        """Raises InputError "context-full" or "bad-input", and what a replica refuses with."""
+    async def answer(self, question: Question, emit: EmitText) -> Completion:
+        """Generate a response to a chat request, passing its text to `emit` piece by piece.
+
+        Raises:
+            InputError: "context-full" if the messages do not fit in the model's context, or
+                "bad-input" if the tokenizer rejects them.
+            MeshError: "time-out", or the code with which a replica rejected the request.
+        """
         async with self._gateway.using(question.model, "chat", WAIT_S) as client:
             tokenizer = self._tokenizer(client)
             context = client.spec.context
             prompt, _ = await tokenizer.ask(EncodeChat(question.messages))
             if not 0 < len(prompt) < context:
-                message = f"the messages are {len(prompt):,} tokens; {client.name} is served with "
-                raise InputError("context-full", f"{message}room for {context:,}, answer included")
+                message = f"the messages have {len(prompt):,} tokens, but {client.name} is served "
+                message += f"with a context of {context:,} for messages and answer together"
+                raise InputError("context-full", message)
             tokens_max = min(context - len(prompt), question.tokens_max or context)
-            answer = _Answer(client, tokenizer, question, say)
+            answer = _Answer(client, tokenizer, question, emit)
             with client.session(answer) as number:
                 return await answer.run(number, prompt, tokens_max)
 
     def _tokenizer(self, client: ModelClient) -> _Tokenizer:
+        """Return the tokenizer for a model, and start its worker if it is not running."""
         cid = client.spec.vocabulary
         if cid is None:
             raise MeshError("bad-model", f"{client.name} is served without a vocabulary")
@@ -147,15 +194,18 @@ class Chats:
 
 
 class _Answer:
-    """One answer. Replies only wait here: `run` acts on them, in one task."""
+    """The generation of one language model response, as a `Session` of the model's client.
+
+    Callbacks only queue the replies from replicas. `run` processes them, all in one task.
+    """
 
     def __init__(
-        self, client: ModelClient, tokenizer: _Tokenizer, question: Question, say: Say
+        self, client: ModelClient, tokenizer: _Tokenizer, question: Question, emit: EmitText
     ) -> None:
         self._client = client
         self._tokenizer = tokenizer
         self._question = question
-        self._say = say
+        self._emit = emit
         self._model = client.spec.id
         self._replies: list[SessionReply] = []
         self._changed = trio.lowlevel.ParkingLot()
@@ -164,9 +214,10 @@ class _Answer:
         self._timing = _Timing(client)
 
     async def run(self, number: int, prompt: list[int], tokens_max: int) -> Completion:
+        """Generate the response, then tell every replica involved to free its KV cache."""
         client = self._client
-        drawing = self._question.sampling
-        self._generation = Generation(self._model, number, client.context.me, prompt, drawing)
+        parameters = self._question.sampling
+        self._generation = Generation(self._model, number, client.context.me, prompt, parameters)
         try:
             reason = await self._generate(tokens_max)
         finally:
@@ -177,26 +228,30 @@ class _Answer:
         return Completion(len(prompt), len(self._generation.generated), reason, speed)
 
     async def _generate(self, tokens_max: int) -> Literal["stop", "length"]:
+        """Generate and emit tokens until the response ends, and return the finish reason."""
         generation = self._generation
         tokenizer = self._tokenizer
-        spoken = StopFilter(self._question.stops + tokenizer.stop_texts)
+        stop_filter = StopFilter(self._question.stops + tokenizer.stop_texts)
         await self._send(generation.begin)
         while True:
-            drawn = await self._next_token()
-            self._timing.on_token(drawn.compute_ns, generation.route)
-            has_stopped = drawn.token in tokenizer.stop_tokens
+            sampled = await self._next_token()
+            self._timing.on_token(sampled.compute_ns, generation.route)
+            has_stopped = sampled.token in tokenizer.stop_tokens
             is_last = has_stopped or len(generation.generated) >= tokens_max
-            if not is_last:  # the stages work while the text is made
+            if not is_last:  # Let the stages compute the next token while this one is decoded.
                 await self._send(generation.proceed)
             _, text = await tokenizer.ask(
                 DecodeTokens(generation.generated[: -1 if has_stopped else None])
             )
-            if piece := spoken.advance(text, is_final=is_last):
-                await self._say(piece)
-            if is_last or spoken.has_stopped:
-                return "stop" if has_stopped or spoken.has_stopped else "length"
+            if piece := stop_filter.advance(text, is_final=is_last):
+                await self._emit(piece)
+            if is_last or stop_filter.has_stopped:
+                return "stop" if has_stopped or stop_filter.has_stopped else "length"
 
     async def _next_token(self) -> SampledToken:
+        """Wait for the next sampled token, replaying after cache misses and retrying with
+        backoff.
+        """
         generation = self._generation
         began = real_now()
         retry_ns = RETRY_NS
@@ -204,8 +259,8 @@ class _Answer:
         while real_now() - began < TOKEN_S * SECOND:
             while self._replies:
                 match self._replies.pop(0):
-                    case SampledToken() as drawn if generation.on_sampled(drawn):
-                        return drawn
+                    case SampledToken() as sampled if generation.on_sampled(sampled):
+                        return sampled
                     case CacheMiss() as miss:
                         self._post(generation.on_miss(miss))
                     case Rejected(code=code, message=message):
@@ -215,32 +270,35 @@ class _Answer:
                 await self._send(generation.retry)
             elif real_now() - quiet_since >= SECOND:
                 quiet_since = real_now()
-                await self._say("")
+                await self._emit("")
             else:
                 await self._changed.park()
-        raise self._client.silence(TOKEN_S)
+        raise self._client.timeout_error(TOKEN_S)
 
     async def _send(self, steps: Callable[[], list[Step]]) -> None:
-        """Along the route of this instant; while a stage has no node, wait for one."""
+        """Update the route, then send the steps that `steps()` returns to its first stage.
+
+        If a stage has no usable replica, wait up to `WAIT_S` for one.
+        """
         client = self._client
         generation = self._generation
         began = trio.current_time()
         quiet_since = began
         while True:
             if client.spec.id != self._model:
-                raise MeshError("not-running", f"{client.name} was served anew during the answer")
+                raise MeshError("not-running", f"{client.name} was redeployed during the answer")
             assert client.directory is not None
-            barred = client.excluded
+            excluded = client.excluded
             now = client.context.clock.now()
-            if (route := route_of(client.directory, client.delays, barred, now)) is not None:
+            if (route := route_of(client.directory, client.delays, excluded, now)) is not None:
                 break
             if trio.current_time() > began + WAIT_S:
-                raise client.silence(WAIT_S)
+                raise client.timeout_error(WAIT_S)
             if trio.current_time() >= quiet_since + 1:
                 quiet_since = trio.current_time()
-                await self._say("")
+                await self._emit("")
             await self._changed.park()
-        generation.follow(route, [key for key in client.directory.ready if key[0] not in barred])
+        generation.follow(route, [key for key in client.directory.ready if key[0] not in excluded])
         generation.silent = tuple(sorted(client.liveness.silent))[:MODEL_STAGES_MAX]
         self._used |= dict.fromkeys(self.nodes())
         self._must_retry = False
@@ -250,7 +308,7 @@ class _Answer:
         for step in steps:
             self._client.messenger.send(step.route[0][0], step)
 
-    # --- as a Session -----------------------------------------------------------------------------
+    # --- Session protocol -------------------------------------------------------------------------
 
     def nodes(self) -> Iterable[NodeId]:
         return [node for pair in self._generation.route for node in pair if node is not None]
@@ -261,7 +319,10 @@ class _Answer:
             self.on_change()
 
     def on_lost(self, node: NodeId) -> None:
-        """Also a spare: a step may have been on its way over it."""
+        """Schedule a retry if the failed node is on the route.
+
+        A failed standby also causes a retry, because it may have been relaying a step.
+        """
         self._must_retry = self._must_retry or node in self.nodes()
         self.on_change()
 
@@ -270,7 +331,7 @@ class _Answer:
 
 
 class _Timing:
-    """Adds up what the tokens of one answer took, and what they had to take."""
+    """Accumulates the measured time per token of one response, and the lower bound on that time."""
 
     def __init__(self, client: ModelClient) -> None:
         self._client = client
@@ -279,7 +340,9 @@ class _Timing:
         self._gaps_ns: list[Duration] = []
         self._stages: list[NodeId] = []
         self._ring: tuple[Duration, float] = (0, -math.inf)
-        """Its light time, and until when that is taken to hold."""
+        """Cached light time of one trip through all stages, and the trio time at which it
+        expires.
+        """
 
     def on_token(self, compute_ns: Duration, route: Route) -> None:
         now = real_now()
@@ -300,6 +363,7 @@ class _Timing:
         self._last_at = now
 
     def _ring_ns(self, stages: list[NodeId]) -> Duration:
+        """Return the predicted light time, in real time, from here through all stages and back."""
         context = self._client.context
         router = context.node.router
         now = context.clock.now()

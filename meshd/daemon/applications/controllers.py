@@ -1,4 +1,8 @@
-"""The models that were served at this daemon: kept going, shown, and remembered over a restart."""
+"""Run the controllers of the models that were served from this daemon.
+
+The module connects each sans-I/O `ModelController` to the network and the clock, saves the
+deployments so that they survive a restart, and builds the status reports of the control API.
+"""
 
 from __future__ import annotations
 
@@ -27,22 +31,30 @@ from protocols.serve import Directory, Locate, ModelSpec, ReplicaState
 from protocols.types import MILLISECOND, Cid, NodeId
 
 MODELS_MAX = 16
+"""Maximum number of models for which one daemon can be the controller."""
+
 TICK_S = 0.2
+"""Interval, in real seconds, at which each controller re-evaluates its replica assignments."""
 
 _NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,63}", re.ASCII)
+"""Pattern for a valid model name: 1 to 64 letters, digits, dots, underscores and hyphens."""
 
 
 class ModelControllers:
-    """Carries a `ModelController` for each."""
+    """Runs one `ModelController` for each model that was served from this daemon."""
 
     def __init__(self, context: DaemonContext, messenger: ModelMessenger) -> None:
         self.kept: dict[str, ModelController] = {}
+        """The running controllers, keyed by model name."""
         self._context = context
         self._messenger = messenger
         self._path = context.home / MODELS_FILE
-        self._news = trio.Event()
+        self._wakeup = trio.Event()
 
     def restore(self) -> None:
+        """Restart the controllers of the deployments saved on disk. An unreadable file is
+        reported.
+        """
         try:
             deployments = msgspec.json.decode(self._path.read_bytes(), type=list[Deployment])
         except FileNotFoundError:
@@ -51,13 +63,14 @@ class ModelControllers:
             message = f"{self._path} cannot be read; serve its models again: {error}"
             return self._context.driver.report(Note("unreadable-file", {"message": message}))
         for deployment in deployments:
-            self._keep(deployment)
+            self._start_controller(deployment)
 
     async def run(self) -> None:
+        """Advance all controllers and send their messages, every `TICK_S` and after each change."""
         while True:
-            self._news = trio.Event()
-            for name, keeper in self.kept.items():
-                outgoing, changes = keeper.advance(self._context.clock.now())
+            self._wakeup = trio.Event()
+            for name, controller in self.kept.items():
+                outgoing, changes = controller.advance(self._context.clock.now())
                 self._send(outgoing)
                 for change in changes:
                     fields = {"model": name, "node": change.after, "why": change.why}
@@ -65,10 +78,15 @@ class ModelControllers:
                         Note("model-moved", {**fields, "stage": change.stage})
                     )
             with trio.move_on_after(TICK_S if self.kept else float("inf")):
-                await self._news.wait()
+                await self._wakeup.wait()
 
     def start(self, request: ServeRequest) -> ModelController:
-        """Raises InputError "bad-service", MeshError "service-exists" or "services-full"."""
+        """Start serving a model whose blobs are in this daemon's store, and return its controller.
+
+        Raises:
+            NotFound: "blob-missing" if one of the model's blobs has not been uploaded.
+            MeshError: Any error of `check`, or "bad-service" if the model's fields are invalid.
+        """
         self.check(request)
         spec = self._spec(request)
         now = self._context.clock.now()
@@ -78,26 +96,33 @@ class ModelControllers:
         nodes = tuple(map(self._context.names.find, request.on))
         counts = request.replicas, max(request.replicas, request.replicas_max)
         deployment = Deployment(spec, now, self._places(request), nodes, *counts)
-        self._save([*(keeper.deployment for keeper in self.kept.values()), deployment])
-        return self._keep(deployment)
+        self._save([*(controller.deployment for controller in self.kept.values()), deployment])
+        return self._start_controller(deployment)
 
     def check(self, request: ServeRequest) -> None:
-        """All of `start` that needs no blob."""
+        """Validate a request to serve a model, as far as that is possible before its blobs arrive.
+
+        Raises:
+            InputError: "bad-service" if the name or the placement is invalid.
+            MeshError: "service-exists" if the name is taken, "services-full" if this daemon already
+                serves `MODELS_MAX` models, or "node-too-old" if a named node lacks streams.
+        """
         name = request.name
         context = self._context
         if not _NAME.fullmatch(name):
-            message = f"{name!r} is no name (1 to 64 letters, digits, . _ -); choose one: --name"
+            message = f"{name!r} is not a valid name; give --name 1 to 64 letters, digits or . _ -"
             raise InputError("bad-service", message)
         others = {each.name.lower(): each.controller for each in published_models(context)}
         others |= {known.lower(): context.me for known in self.kept}
-        if (keeper := others.get(name.lower())) is not None:
-            where = "" if keeper == context.me else f" at {context.names.name_of(keeper)}"
-            message = f"{name} is served already; choose another --name, or end it{where}: "
+        if (controller := others.get(name.lower())) is not None:
+            where = "" if controller == context.me else f" at {context.names.name_of(controller)}"
+            message = f"{name} is served already; choose another --name, or stop it{where}: "
             raise MeshError("service-exists", f"{message}meshd model stop {name}")
         if any(each.name == name and not each.row.stopped for each in context.node.services.view()):
-            raise MeshError("service-exists", f"a service is called {name}; choose another --name")
+            message = f"a service is already called {name}; choose another --name"
+            raise MeshError("service-exists", message)
         if len(self.kept) >= MODELS_MAX:
-            raise MeshError("services-full", f"this daemon keeps {MODELS_MAX} models already")
+            raise MeshError("services-full", f"this daemon already serves {MODELS_MAX} models")
         if request.over and request.on:
             raise InputError("bad-service", "a model is served over places or on nodes, not both")
         self._places(request)
@@ -105,50 +130,58 @@ class ModelControllers:
             self._messenger.streams.check_node(context.names.find(node))
 
     def stop(self, name: str) -> None:
-        self._save([keeper.deployment for other, keeper in self.kept.items() if other != name])
-        keeper = self.kept.pop(name)
-        self._send(keeper.stop())
-        release_blobs(self._context, _blobs_of(keeper.deployment.spec))
+        """Stop serving a model: unload its replicas, notify its clients and release its blobs."""
+        self._save(
+            [controller.deployment for other, controller in self.kept.items() if other != name]
+        )
+        controller = self.kept.pop(name)
+        self._send(controller.stop())
+        release_blobs(self._context, _blobs_of(controller.deployment.spec))
         self._publish()
 
     def on_state(self, node: NodeId, state: ReplicaState) -> None:
-        for keeper in self.kept.values():
-            if keeper.deployment.spec.id == state.model:
-                was_loaded = keeper.is_loaded(node, state.stage)
-                keeper.on_state(node, state, self._context.clock.now())
-                if keeper.is_loaded(node, state.stage) != was_loaded:
-                    self._news.set()
+        """Pass a replica's state report to the controller of its model."""
+        for controller in self.kept.values():
+            if controller.deployment.spec.id == state.model:
+                was_loaded = controller.is_loaded(node, state.stage)
+                controller.on_state(node, state, self._context.clock.now())
+                if controller.is_loaded(node, state.stage) != was_loaded:
+                    self._wakeup.set()
 
     def on_locate(self, node: NodeId, locate: Locate) -> None:
-        if (keeper := self.kept.get(locate.name)) is None:
+        """Reply to a client that asks where a model's replicas are."""
+        if (controller := self.kept.get(locate.name)) is None:
             return self._send([(node, Directory(locate.name, None, message="it was stopped"))])
-        self._send(keeper.on_locate(node, locate.usage, self._context.clock.now()))
+        self._send(controller.on_locate(node, locate.usage, self._context.clock.now()))
 
     def _send(self, outgoing: Outgoing) -> None:
         for node, message in outgoing:
             self._messenger.send(node, message)
 
-    def _keep(self, deployment: Deployment) -> ModelController:
+    def _start_controller(self, deployment: Deployment) -> ModelController:
         context = self._context
         source = self._context.plan_source
-        observer = CoverageReader(
+        coverage_reader = CoverageReader(
             context.me, context.node.router, source.policy if source else None
         )
-        keeper = ModelController(context.me, deployment, observer, context.node.router.pace)
-        self.kept[deployment.spec.name] = keeper
+        controller = ModelController(
+            context.me, deployment, coverage_reader, context.node.router.pace
+        )
+        self.kept[deployment.spec.name] = controller
         for cid in _blobs_of(deployment.spec):
             context.driver.post(BlobWanted(cid, context.me, PATIENCE_NS))
         self._publish()
-        return keeper
+        return controller
 
     def _publish(self) -> None:
-        specs = (keeper.deployment.spec for keeper in self.kept.values())
+        """Announce the kinds and names of this daemon's models to the mesh, and wake up `run`."""
+        specs = (controller.deployment.spec for controller in self.kept.values())
         self._context.driver.post(ModelsChanged(tuple(f"{s.kind}.{s.name}" for s in specs)))
-        self._news.set()
+        self._wakeup.set()
 
     def _save(self, deployments: list[Deployment]) -> None:
         write_atomically(self._path, msgspec.json.encode(deployments))
-        if not deployments:  # the next start then loads none of this
+        if not deployments:  # Without the file, the next start does not import the serving code.
             self._path.unlink()
 
     def _spec(self, request: ServeRequest) -> ModelSpec:
@@ -165,6 +198,7 @@ class ModelControllers:
         return spec
 
     def _places(self, request: ServeRequest) -> tuple[Place, ...]:
+        """Resolve the `--over` arguments of a request into places, or raise `InputError`."""
         source = self._context.plan_source
         places = []
         for text in request.over:
@@ -189,10 +223,11 @@ def _blobs_of(spec: ModelSpec) -> list[Cid]:
     return [cid for cid in named if cid is not None]
 
 
-def describe_controller(context: DaemonContext, keeper: ModelController) -> ServedModel:
-    deployment = keeper.deployment
+def describe_controller(context: DaemonContext, controller: ModelController) -> ServedModel:
+    """Build the status report of a served model, with its replicas, clients and handovers."""
+    deployment = controller.deployment
     name_of = context.names.name_of
-    failure = None if keeper.failure is None else keeper.failure[1]
+    failure = None if controller.failure is None else controller.failure[1]
     clients = [
         ClientRow(
             node=node,
@@ -202,41 +237,46 @@ def describe_controller(context: DaemonContext, keeper: ModelController) -> Serv
             hand_overs=client.usage.handovers,
             gap_ms_max=client.usage.gap_ns / MILLISECOND,
         )
-        for node, client in keeper.clients.items()
+        for node, client in controller.clients.items()
     ]
     changes = [
         HandOverRow(
             format_time(at), name_of(NodeId(place)), stage, a and name_of(a), name_of(b), why
         )
-        for at, place, stage, a, b, why in keeper.handovers
+        for at, place, stage, a, b, why in controller.handovers
     ]
     return ServedModel(
         name=deployment.spec.name,
         kind=deployment.spec.kind,
         keeper=name_of(context.me),
-        status="ready" if keeper.is_ready else "failed" if failure else "loading",
+        status="ready" if controller.is_ready else "failed" if failure else "loading",
         over=[place.name for place in deployment.places] or ["everywhere"] * (not deployment.nodes),
         stages=len(deployment.spec.parts),
         begun_at=format_time(deployment.begun_at),
         code=failure.code if failure else "",
-        message=keeper.diagnosis() or (failure.message if failure else ""),
-        replicas=_replica_rows(context, keeper),
+        message=controller.diagnosis() or (failure.message if failure else ""),
+        replicas=_replica_rows(context, controller),
         clients=clients,
-        hand_over_count=keeper.handover_count,
+        hand_over_count=controller.handover_count,
         hand_overs=changes,
     )
 
 
-def _replica_rows(context: DaemonContext, keeper: ModelController) -> list[ReplicaRow]:
+def _replica_rows(context: DaemonContext, controller: ModelController) -> list[ReplicaRow]:
     name_of = context.names.name_of
     rows = []
-    holders = {(seat.holder, seat.stage): seat for seat in keeper.assignments}
-    successors = {(seat.successor, seat.stage): seat for seat in keeper.assignments}
-    for key, replica in keeper.replicas.items():
-        seat = holders.get(key) or successors.get(key)
-        switch_at = None if seat is None or key in holders else seat.switch_at
+    holders = {
+        (assignment.holder, assignment.stage): assignment for assignment in controller.assignments
+    }
+    successors = {
+        (assignment.successor, assignment.stage): assignment
+        for assignment in controller.assignments
+    }
+    for key, replica in controller.replicas.items():
+        assignment = holders.get(key) or successors.get(key)
+        switch_at = None if assignment is None or key in holders else assignment.switch_at
         role: Literal["serving", "successor", "spare", "leaving"] = "leaving"
-        if seat is not None:
+        if assignment is not None:
             role = "serving" if key in holders else "spare" if switch_at is None else "successor"
         row = ReplicaRow(
             node=key[0],
@@ -244,7 +284,7 @@ def _replica_rows(context: DaemonContext, keeper: ModelController) -> list[Repli
             stage=key[1],
             role=role,
             state=replica.last.state,
-            place=name_of(NodeId(seat.place)) if seat else "",
+            place=name_of(NodeId(assignment.place)) if assignment else "",
             switch_at=None if switch_at is None else format_time(switch_at),
             busy=round(replica.last.busy, 3),
             batches=replica.last.batches,

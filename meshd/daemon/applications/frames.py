@@ -1,4 +1,8 @@
-"""A client's stream of frames at its daemon: frames in, answers out, both as delimited messages."""
+"""Relay a program's stream of inference requests (frames) to the replicas of a served ONNX model.
+
+Frames arrive in the body of an HTTP request, and responses are written to the HTTP response in the
+same order. Both are length-prefixed messages.
+"""
 
 from __future__ import annotations
 
@@ -19,12 +23,17 @@ from protocols.serve import TENSORS_BYTES_MAX, Infer, Inferred, Rejected
 from protocols.types import MILLISECOND, SECOND, NodeId
 
 Write = Callable[[bytes], Awaitable[None]]
+"""Callback that writes bytes to the body of the HTTP response."""
 
 
 async def stream_frames(
     gateway: Gateway, model: str, request: FramesRequest, body: AsyncIterator[bytes], write: Write
 ) -> None:
-    """Until the body has ended and all is answered. An error is the last message."""
+    """Send each frame in `body` to a served model, and pass the responses to `write` in order.
+
+    Return when the body has ended and every frame has a response. A `MeshError` is not raised but
+    written as the last message of the stream.
+    """
     try:
         async with gateway.using(model, "onnx", request.wait_s) as client:
             await _FrameStream(client, request).run(body, write)
@@ -34,6 +43,10 @@ async def stream_frames(
 
 
 class _FrameStream:
+    """One program's stream of frames, which connects a `FrameSession` to HTTP and to the
+    replicas.
+    """
+
     def __init__(self, client: ModelClient, request: FramesRequest) -> None:
         self._client = client
         self._wait_s = request.wait_s
@@ -48,7 +61,10 @@ class _FrameStream:
                 await self._answer(write)
 
     async def _read(self, body: AsyncIterator[bytes]) -> None:
-        """A client that is ahead is not read, and so has to wait."""
+        """Read frames from the request body and submit them.
+
+        Reading pauses while the window is full, which applies backpressure to the program.
+        """
         reader = DelimitedReader(TENSORS_BYTES_MAX)
         async for data in body:
             for inputs in reader.feed(data):
@@ -62,6 +78,9 @@ class _FrameStream:
         self._changed.unpark_all()
 
     async def _answer(self, write: Write) -> None:
+        """Write the responses in order until the stream ends, and resend frames at each
+        handover.
+        """
         while not (self._has_ended and self._frames.oldest is None):
             if (frame := self._frames.take()) is not None:
                 self.on_change()
@@ -71,7 +90,7 @@ class _FrameStream:
             self._client.check_served()
             since = self._frames.waiting_since
             if since is not None and real_now() - since > self._wait_s * SECOND:
-                raise self._client.silence(self._wait_s)
+                raise self._client.timeout_error(self._wait_s)
             with trio.move_on_after(self._client.seconds_to_switch()) as waiting:
                 await self._changed.park()
             if waiting.cancelled_caught:
@@ -95,6 +114,7 @@ class _FrameStream:
         )
 
     def _dispatch(self) -> None:
+        """Send all frames that are due to the replicas that serve at this moment."""
         client = self._client
         directory = self._client.directory
         if directory is None or directory.spec is None:
@@ -106,7 +126,7 @@ class _FrameStream:
             infer = Infer(directory.spec.id, self._number, frame.number, frame.inputs)
             client.messenger.send(frame.node, infer)
 
-    # --- as a Session -----------------------------------------------------------------------------
+    # --- Session protocol -------------------------------------------------------------------------
 
     def nodes(self) -> Iterable[NodeId]:
         return self._frames.nodes

@@ -1,4 +1,6 @@
-"""This daemon as a client of served models: where each is, and which of its nodes are alive."""
+"""The client side of model serving: locate each model's replicas, and monitor them with
+heartbeats.
+"""
 
 from __future__ import annotations
 
@@ -30,36 +32,47 @@ from protocols.serve import (
 from protocols.types import SECOND, Duration, NodeId
 
 SESSIONS_MAX = 1_024
+"""Maximum number of concurrent frame streams and chat responses on one daemon, over all models."""
 
 LINGER_S = 60.0
-"""A model that is no longer used stays located for so long."""
+"""Time after a model's last use for which the daemon keeps its list of replicas up to date."""
 
 REFUSED_S = 0.5
-"""A node that had not loaded the model is not asked again for so long."""
+"""Time for which a client avoids a node that replied "not-loaded" or whose stream broke."""
 
 LOCATE_EVERY = 5
-"""Pulses."""
+"""Number of heartbeat intervals between two `Locate` requests to a model's controller."""
 
 SessionReply: TypeAlias = Inferred | Rejected | SampledToken | CacheMiss
+"""Any message that a replica sends in reply to a frame or a generation step."""
 
 
 class Session(Protocol):
-    """A stream of frames, or one answer of a decoder."""
+    """Callback interface of one ongoing use of a model: a stream of frames or one chat response."""
 
     def nodes(self) -> Iterable[NodeId]:
-        """Those that it waits for."""
+        """Return the nodes that this session depends on, which are monitored with heartbeats."""
 
-    def on_reply(self, node: NodeId, reply: SessionReply) -> None: ...
+    def on_reply(self, node: NodeId, reply: SessionReply) -> None:
+        """Handle a reply that a replica has sent to this session."""
 
     def on_lost(self, node: NodeId) -> None:
-        """What was sent there may never be answered."""
+        """Handle the failure of a node: requests sent to it may never get a response."""
 
     def on_change(self) -> None:
-        """Of the directory, or of the nodes that are barred; also at each pulse."""
+        """Re-evaluate where requests should go.
+
+        This is called when the directory or the set of excluded nodes changes, and at every
+        heartbeat interval.
+        """
 
 
 class ModelClient:
-    """What the sessions of one model share. All that a request needs is at hand here."""
+    """The client-side state of one served model, shared by all its sessions on this daemon.
+
+    The client caches the replica directory, the delays and the liveness of the replicas, so that a
+    request can be sent without first asking another node.
+    """
 
     def __init__(
         self, context: DaemonContext, messenger: ModelMessenger, model: PublishedModel
@@ -69,14 +82,20 @@ class ModelClient:
         self.name = model.name
         self.controller = model.controller
         self.directory: Directory | None = None
+        """The latest list of replicas from the model's controller, or None before its
+        first reply.
+        """
         self.delays: Mapping[NodeId, Duration] = {}
-        """One way, in mission time."""
+        """One-way delay from this node to each reachable node, in nanoseconds of mission time."""
         self.sessions: dict[int, Session] = {}
         self.liveness = Liveness()
         self.users = 0
+        """Number of requests that are currently using this client."""
         self.used_at = trio.current_time()
         self.located = trio.Event()
+        """Event that is set when the first directory arrives from the controller."""
         self.ended = trio.Event()
+        """Event that is set when this client has shut down."""
         self._usage = Usage()
         self._refusing: dict[NodeId, float] = {}
 
@@ -85,7 +104,11 @@ class ModelClient:
         return self.check_served()
 
     def check_served(self) -> ModelSpec:
-        """Raises MeshError "not-running"."""
+        """Return the model's specification if the model is still being served.
+
+        Raises:
+            MeshError: "not-running" if the controller has stopped the model or refused this client.
+        """
         assert self.directory is not None
         if self.directory.spec is None:
             raise MeshError("not-running", f"{self.name} is not served: {self.directory.message}")
@@ -93,42 +116,55 @@ class ModelClient:
 
     @property
     def excluded(self) -> set[NodeId]:
+        """Nodes that must not be sent requests, because they are unresponsive or recently refused
+        one.
+        """
         return self.liveness.silent.union(self._refusing)
 
     def round_trip_ns(self, node: NodeId) -> Duration:
-        """Of light, in real time; a minute where no route is known."""
+        """Return the round-trip light time to a node in real time, or 60 s if no route is known."""
         delay_ns = self.delays.get(node)
         return 60 * SECOND if delay_ns is None else round(2 * delay_ns / self.context.clock.speed)
 
     def seconds_to_switch(self) -> float:
-        """Real time until the next planned hand-over."""
+        """Return the real seconds until the next planned handover, or infinity if none is
+        planned.
+        """
         clock = self.context.clock
-        seats = self.directory.assignments if self.directory else ()
-        waits = (clock.real_seconds_until(seat.switch_at or 0) for seat in seats)
+        assignments = self.directory.assignments if self.directory else ()
+        waits = (clock.real_seconds_until(assignment.switch_at or 0) for assignment in assignments)
         return min((wait_s for wait_s in waits if wait_s), default=math.inf)
 
-    def silence(self, wait_s: float) -> MeshError:
-        why = self.directory.message if self.directory else "its keeper does not answer"
+    def timeout_error(self, wait_s: float) -> MeshError:
+        """Build the "time-out" error for a request that waited `wait_s`, with the likely cause."""
+        why = self.directory.message if self.directory else "its controller is not responding"
         message = f"{self.name} did not answer within {wait_s:g} s"
         return MeshError("time-out", f"{message}: {why or 'its replicas are out of reach or busy'}")
 
     @contextmanager
     def session(self, session: Session) -> Iterator[int]:
+        """Register a session for the duration of a `with` block, and yield its random id."""
         number = secrets.randbits(62)
         self.sessions[number] = session
-        self._look()
+        self._refresh_delays()
         try:
             yield number
         finally:
             del self.sessions[number]
 
     def count_answer(self, node: NodeId | None, gap_ns: Duration | None) -> None:
-        """With a gap: the first after a hand-over."""
+        """Count a response in the usage statistics that are reported to the controller.
+
+        Args:
+            node: The replica that responded.
+            gap_ns: The extra latency if this is the first response after a handover, else None.
+        """
         self._usage = replace(self._usage, answers=self._usage.answers + 1, node=node)
         if gap_ns is not None:
             self.count_handover(gap_ns)
 
     def count_handover(self, gap_ns: Duration) -> None:
+        """Count a handover, and the extra latency that it caused, in the usage statistics."""
         usage = self._usage
         self._usage = replace(
             usage, handovers=usage.handovers + 1, gap_ns=max(usage.gap_ns, gap_ns)
@@ -140,6 +176,7 @@ class ModelClient:
         self.on_change()
 
     def on_refused(self, node: NodeId) -> None:
+        """Avoid a node for `REFUSED_S`, and have all sessions resend what they had sent to it."""
         self._refusing[node] = trio.current_time() + REFUSED_S
         self.on_lost(node)
 
@@ -152,7 +189,10 @@ class ModelClient:
             session.on_change()
 
     async def run(self) -> None:
-        """While it is in use, and served."""
+        """Poll the controller for the directory and send heartbeats to the replicas in use.
+
+        Return when the client has no users and the model was stopped or unused for `LINGER_S`.
+        """
         for tick in count():
             is_stopped = self.directory is not None and self.directory.spec is None
             if not self.users and (is_stopped or trio.current_time() > self.used_at + LINGER_S):
@@ -160,43 +200,47 @@ class ModelClient:
             if tick % LOCATE_EVERY == 0:
                 self.messenger.send(self.controller, Locate(self.name, self._usage))
             if self.sessions:
-                self._look()
+                self._refresh_delays()
                 self._send_heartbeats()
             await trio.sleep(HEARTBEAT_NS / SECOND)
 
-    def _look(self) -> None:
+    def _refresh_delays(self) -> None:
         context = self.context
         self.delays = context.node.router.peek_delays_from(context.me, context.clock.now())
 
     def _send_heartbeats(self) -> None:
+        """Send one round of heartbeats, and fail over from nodes that have missed too many."""
         before = self.liveness.silent
         now = trio.current_time()
         self._refusing = {node: end for node, end in self._refusing.items() if end > now}
         listed = {node for node, _ in self.directory.ready} if self.directory else set()
         awaited = {node for session in self.sessions.values() for node in session.nodes()}
         nodes = sorted(awaited | (before & listed))
-        self.liveness.on_pulses({n: self.round_trip_ns(n) * (n in self.delays) for n in nodes})
+        self.liveness.on_heartbeats({n: self.round_trip_ns(n) * (n in self.delays) for n in nodes})
         for node in nodes:
             self.messenger.send_heartbeat(node)
         new = sorted(self.liveness.silent - before)
         behind_another = [node for node in new if self._is_cut_off(node)]
         for node in behind_another:
             self.liveness.on_heard(node)
-        self.messenger.streams.shun(node for node in new if node not in behind_another)
+        self.messenger.streams.route_around(node for node in new if node not in behind_another)
         for node in new:
             if node not in behind_another:
                 self.on_lost(node)
         self.on_change()
 
     def _is_cut_off(self, node: NodeId) -> bool:
-        """Whether the path to it leads over a node that has fallen silent at the same time."""
+        """Return whether the path to a node passes through a relay that is itself suspected.
+
+        Such a node may be healthy, so its missed heartbeats are not held against it.
+        """
         context = self.context
         path = context.node.router.predict(context.me, node, context.clock.now())
-        return path is not None and any(map(self.liveness.is_doubtful, path.path[1:-1]))
+        return path is not None and any(map(self.liveness.is_suspected, path.path[1:-1]))
 
 
 class Gateway:
-    """The clients of one daemon, by model."""
+    """Holds this daemon's `ModelClient` for each model in use, and dispatches messages to them."""
 
     def __init__(
         self, context: DaemonContext, messenger: ModelMessenger, nursery: trio.Nursery
@@ -208,10 +252,21 @@ class Gateway:
 
     @asynccontextmanager
     async def using(self, name: str, kind: str, wait_s: float) -> AsyncIterator[ModelClient]:
-        """Raises NotFound "unknown-model", MeshError "wrong-kind", "time-out", "watchers-full"."""
+        """Yield the client of a served model, once its controller has said where the replicas are.
+
+        Args:
+            name: The name of the model.
+            kind: The kind of model that the caller needs: "onnx" or "chat".
+            wait_s: How long to wait for the controller's first reply.
+
+        Raises:
+            NotFound: "unknown-model" if no such model is served.
+            MeshError: "wrong-kind", "time-out", or "watchers-full" if this daemon already has
+                `SESSIONS_MAX` sessions.
+        """
         model = self.find(name, kind)
         if sum(client.users for client in self._clients.values()) >= SESSIONS_MAX:
-            raise MeshError("watchers-full", f"{SESSIONS_MAX:,} clients use models here already")
+            raise MeshError("watchers-full", f"{SESSIONS_MAX:,} clients already use models here")
         key = model.name, model.controller
         client = self._clients.get(key)
         if client is None or (client.directory is not None and client.directory.spec is None):
@@ -222,16 +277,21 @@ class Gateway:
             with trio.move_on_after(wait_s):
                 await client.located.wait()
             if client.directory is None:
-                raise client.silence(wait_s)
+                raise client.timeout_error(wait_s)
             yield client
         finally:
             client.users = client.users - 1
             client.used_at = trio.current_time()
 
     def find(self, name: str, kind: str) -> PublishedModel:
+        """Look up a served model by name, and check that it is of the given kind.
+
+        Raises:
+            MeshError: "unknown-model" or "wrong-kind".
+        """
         model = find_model(self._context, name)
         if model.kind != kind:
-            takes = "messages, as meshd infer --prompt" if model.kind == "chat" else "arrays"
+            takes = "messages (use meshd infer --prompt)" if model.kind == "chat" else "arrays"
             raise MeshError(
                 "wrong-kind", f"{model.name} is a model of kind {model.kind}: it takes {takes}"
             )
@@ -248,6 +308,9 @@ class Gateway:
             client.on_directory(directory)
 
     def on_reply(self, node: NodeId, reply: SessionReply) -> None:
+        """Pass a replica's reply to its session. A "not-loaded" rejection causes a failover
+        instead.
+        """
         for client in self._clients.values():
             if (session := client.sessions.get(reply.session)) is None:
                 continue
@@ -257,11 +320,13 @@ class Gateway:
                 session.on_reply(node, reply)
 
     def on_heard(self, node: NodeId) -> None:
+        """Record in every client's failure detector that a node is alive."""
         for client in self._clients.values():
             if client.liveness.on_heard(node):
                 client.on_change()
 
     def on_broken(self, node: NodeId) -> None:
+        """Resend the requests that were in flight to a node whose stream has broken."""
         for client in self._clients.values():
             if any(node in session.nodes() for session in client.sessions.values()):
                 client.on_refused(node)

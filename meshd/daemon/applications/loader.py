@@ -1,4 +1,4 @@
-"""Makes each application of a daemon when it is first needed: by a request, or by a packet."""
+"""Create the daemon's applications lazily, when an API request or a packet first needs them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,11 @@ if TYPE_CHECKING:
 
 
 class Applications:
-    """A daemon that uses none of them imports none, and runs no task for them."""
+    """Lazy access to the daemon's streams, tunnel exit and model serving.
+
+    Each application is imported and started on first use, so a daemon that uses none of them pays
+    no import time and runs no tasks for them.
+    """
 
     nursery: trio.Nursery
 
@@ -28,10 +32,13 @@ class Applications:
         self._context = context
 
     async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Pass incoming stream packets to the applications, and host their tasks until
+        cancelled.
+        """
         async with trio.open_nursery() as self.nursery:
             self._context.driver.on_stream = lambda payload: self.streams.on_payload(payload)
             if (self._context.home / MODELS_FILE).exists():
-                _ = self.serving  # its keepers go on
+                _ = self.serving  # Restart the controllers of the saved models.
             task_status.started()
             try:
                 await trio.sleep_forever()
@@ -40,6 +47,7 @@ class Applications:
 
     @property
     def is_serving(self) -> bool:
+        """Whether model serving has been started. Reading this property does not start it."""
         return "serving" in vars(self)
 
     @cached_property
@@ -65,6 +73,7 @@ class Applications:
         return serving
 
     async def _accept(self, stream: MeshStream, target: Target) -> None:
+        """Hand a stream that another node has opened to model serving or to the tunnel exit."""
         if target.service == "serve":
             await self.serving.messenger.accept(stream)
         else:

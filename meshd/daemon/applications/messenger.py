@@ -1,4 +1,4 @@
-"""Messages about served models, in one stream with each other node, and signs of life beside."""
+"""Transport for model serving messages: one reliable stream per peer, with heartbeat datagrams."""
 
 from __future__ import annotations
 
@@ -18,25 +18,34 @@ from protocols.stream import Target
 from protocols.types import NodeId
 
 UNSENT_BYTES_MAX = 256 << 20
-"""For one node. Beyond it the stream is given up."""
+"""Maximum backlog of unsent bytes for one peer. A stream with a larger backlog is reset."""
 
 IDLE_S = 60.0
+"""Time without a message or heartbeat from a peer after which the stream to it is closed."""
 
 
 class ModelMessenger:
-    """Messages arrive whole and in order, unless `on_broken` says that some may be lost."""
+    """Sends and receives model serving messages, opening a stream to each peer on demand.
+
+    Messages arrive complete and in order. If a stream breaks, messages may be lost, and `on_broken`
+    is called.
+    """
 
     def __init__(self, context: DaemonContext, streams: MeshStreams, nursery: trio.Nursery) -> None:
         self.streams = streams
         self.on_message: Callable[[NodeId, ServeMessage], None] = lambda node, message: None
+        """Callback for each message received, with the node that sent it."""
         self.on_heard: Callable[[NodeId], None] = lambda node: None
+        """Callback for any data or heartbeat received from a node, which shows that it is alive."""
         self.on_broken: Callable[[NodeId], None] = lambda node: None
+        """Callback for the end of the stream to a node, after which messages may have been lost."""
         self._driver = context.driver
         self._nursery = nursery
         self._open: dict[NodeId, MeshStream] = {}
         self._accepted: dict[NodeId, MeshStream] = {}
 
     def send(self, node: NodeId, message: ServeMessage) -> None:
+        """Queue a message for a node without blocking. It is dropped if no stream can be opened."""
         if (stream := self._stream(node)) is None:
             return
         if stream.connection.unsent_bytes > UNSENT_BYTES_MAX:
@@ -44,27 +53,37 @@ class ModelMessenger:
         stream.write(delimited(SERVE.encode(message)))
 
     def send_heartbeat(self, node: NodeId) -> None:
-        """It overtakes all that waits, and the node's daemon answers it even while it computes."""
+        """Send a heartbeat to a node as a datagram, which bypasses the stream's queued messages.
+
+        The peer's daemon replies, not its model worker, so a busy replica still responds promptly.
+        """
         if (stream := self._stream(node)) is not None:
             stream.send_datagram(HEARTBEAT, always=True)
 
     async def accept(self, stream: MeshStream) -> None:
-        """A node opens another stream only when it has lost its last: the newest is the one."""
+        """Read messages from a stream that a peer has opened, until the stream ends.
+
+        A peer opens a new stream only after losing its previous one, so the previous one is reset.
+        """
         if (before := self._accepted.get(stream.node)) is not None:
             before.reset(MeshError("stream-closed", "a newer stream has taken its place"))
         self._open[stream.node] = self._accepted[stream.node] = stream
         await self._read(stream)
 
     def _stream(self, node: NodeId) -> MeshStream | None:
+        """Return the stream to a node, opening one if necessary, or None if that fails."""
         if node not in self._open or self._open[node].error is not None:
             try:
                 self._open[node] = self.streams.open(node, Target("serve"))
-            except MeshError:  # for those above, the node is silent
+            except MeshError:  # Callers detect this as a node that does not respond.
                 return None
             self._nursery.start_soon(self._read, self._open[node])
         return self._open[node]
 
     async def _read(self, stream: MeshStream) -> None:
+        """Process a stream's messages and heartbeats until it ends or is idle, then call
+        `on_broken`.
+        """
         node = stream.node
         idle = trio.move_on_at(trio.current_time() + IDLE_S)
 
@@ -74,7 +93,7 @@ class ModelMessenger:
 
         with suppress(MeshError), idle:
             async with task_group() as tasks:
-                tasks.start_soon(self._answer_pulses, stream, on_heard)
+                tasks.start_soon(self._answer_heartbeats, stream, on_heard)
                 await self._read_messages(stream, on_heard)
                 tasks.cancel_scope.cancel()
         stream.reset(MeshError("stream-closed", "the stream was idle, or could not be read"))
@@ -95,7 +114,7 @@ class ModelMessenger:
                 else:
                     self.on_message(stream.node, message)
 
-    async def _answer_pulses(self, stream: MeshStream, on_heard: Callable[[], None]) -> None:
+    async def _answer_heartbeats(self, stream: MeshStream, on_heard: Callable[[], None]) -> None:
         while True:
             if await stream.receive_datagram() == HEARTBEAT:
                 stream.send_datagram(HEARTBEAT_REPLY, always=True)

@@ -1,4 +1,4 @@
-"""Brings the blobs of a model here, and opens it in a worker of its own."""
+"""Fetch the blobs of a served model, and start a dedicated worker process that can read them."""
 
 from __future__ import annotations
 
@@ -14,15 +14,31 @@ from protocols.errors import MeshError, ProtocolError
 from protocols.types import MINUTE, Cid, NodeId
 
 FOLDER = "residents"
+"""Folder in the daemon's home that holds the working directories of model workers."""
+
 MODEL_FILE = "model.onnx"
+"""File name of the ONNX model in a model worker's directory."""
+
 PATIENCE_NS = 2 * MINUTE
+"""Time without receiving any data after which the fetch of a model's blob fails."""
 
 
 @asynccontextmanager
 async def model_worker_with(
     context: DaemonContext, files: Mapping[str, Cid], source: NodeId
 ) -> AsyncIterator[ModelWorker]:
-    """A worker with these blobs as files; those not here are fetched. Raises MeshError."""
+    """Fetch any missing blobs, then yield a worker process whose directory contains them as files.
+
+    On exit the worker is stopped and the blobs are released.
+
+    Args:
+        context: The daemon's shared state.
+        files: The blob to provide under each file name.
+        source: The node from which to fetch missing blobs.
+
+    Raises:
+        MeshError: If a blob cannot be fetched or the worker cannot be started.
+    """
     names = [cids.check(cid, ProtocolError) for cid in files.values()]
     wanted = dict.fromkeys(names)
     try:
@@ -36,12 +52,17 @@ async def model_worker_with(
 
 
 def release_blobs(context: DaemonContext, names: Iterable[Cid]) -> None:
+    """Tell the node that these blobs are no longer needed, undoing one `BlobWanted` for each."""
     for cid in names:
         context.driver.post(BlobUnwanted(cid))
 
 
 async def _fetch(context: DaemonContext, wanted: dict[Cid, None], source: NodeId) -> None:
-    """One whose fetch fails is no longer `wanted`."""
+    """Request blobs from `source`, and wait until all of them are in the local store.
+
+    If a fetch fails, remove that blob from `wanted`, so that the caller does not release it, and
+    raise `MeshError`.
+    """
 
     def concerned(notification: Notification) -> bool:
         return isinstance(notification, BlobFailed | BlobStored) and notification.cid in wanted

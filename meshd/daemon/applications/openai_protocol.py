@@ -1,4 +1,4 @@
-"""Chat completions as clients of OpenAI's protocol expect them, whole or as server-sent events."""
+"""The OpenAI-compatible chat completions endpoint, with JSON and server-sent event responses."""
 
 from __future__ import annotations
 
@@ -24,12 +24,18 @@ Stop = Annotated[str, Meta(max_length=256)]
 Biases = Annotated[dict[TokenId, Annotated[float, Meta(ge=-100, le=100)]], Meta(max_length=1_024)]
 
 _STATUS = {"over-quota": 429, "replica-busy": 429, "watchers-full": 429, "wrong-kind": 400}
+"""HTTP status for each meshd error code whose status does not follow from its exception class."""
+
 _TYPES = {400: "invalid_request_error", 404: "invalid_request_error", 429: "rate_limit_error"}
+"""OpenAI's error `type` for each HTTP status. Any other status has the type "server_error"."""
+
 _CODES = {"unknown-model": "model_not_found", "context-full": "context_length_exceeded"}
-"""Those that OpenAI's clients look for."""
+"""Mapping from meshd error codes to the equivalent codes that OpenAI clients check for."""
 
 
 class _Part(msgspec.Struct):
+    """One element of a message's content list. Only the type "text" is supported."""
+
     type: str
     text: str = ""
 
@@ -40,7 +46,11 @@ class _Message(msgspec.Struct):
 
 
 class _ChatRequest(msgspec.Struct):
-    """Fields that are not named here change no answer, such as `user` and `metadata`."""
+    """The body of a chat completions request.
+
+    Fields that do not affect the response, such as `user` and `metadata`, are not declared and are
+    ignored.
+    """
 
     model: str
     messages: Annotated[list[_Message], Meta(min_length=1)]
@@ -62,7 +72,11 @@ class _ChatRequest(msgspec.Struct):
     response_format: dict[str, Any] | None = None
 
     def question(self) -> Question:
-        """Raises InputError "bad-request" for what would be ignored otherwise."""
+        """Convert the request to a `Question`, filling in the default sampling parameters.
+
+        Raises:
+            InputError: "bad-request" if the request uses an unsupported feature, such as tools.
+        """
         parts = [p for m in self.messages if isinstance(m.content, list) for p in m.content]
         unsupported = {
             "n above 1": self.n not in (None, 1),
@@ -73,7 +87,7 @@ class _ChatRequest(msgspec.Struct):
         }
         if asked := [name for name, is_asked in unsupported.items() if is_asked]:
             raise InputError("bad-request", f"not supported here: {', '.join(asked)}")
-        drawing = SamplingParameters(
+        parameters = SamplingParameters(
             seed=secrets.randbits(62) if self.seed is None else self.seed % (1 << 62),
             temperature=1.0 if self.temperature is None else self.temperature,
             top_p=1.0 if self.top_p is None else self.top_p,
@@ -83,17 +97,18 @@ class _ChatRequest(msgspec.Struct):
         )
         stops = (self.stop,) if isinstance(self.stop, str) else tuple(self.stop or ())
         tokens_max = self.max_completion_tokens or self.max_tokens
-        return Question(self.model, list(map(_plain, self.messages)), drawing, tokens_max, stops)
+        return Question(self.model, list(map(_plain, self.messages)), parameters, tokens_max, stops)
 
 
 def _plain(message: _Message) -> dict[str, str]:
+    """Convert a message to the role and plain text that chat templates expect."""
     content = message.content or ""
     text = content if isinstance(content, str) else "".join(part.text for part in content)
     return {"role": "system" if message.role == "developer" else message.role, "content": text}
 
 
 def openai_error(error: MeshError) -> tuple[int, dict[str, Any]]:
-    """Its status and its body."""
+    """Return the HTTP status and the JSON body that report an error in OpenAI's format."""
     other = 404 if isinstance(error, NotFound) else 400 if isinstance(error, InputError) else 503
     status = _STATUS.get(error.code, other)
     code = _CODES.get(error.code, error.code)
@@ -102,14 +117,16 @@ def openai_error(error: MeshError) -> tuple[int, dict[str, Any]]:
 
 
 class ChatResponse(Response):
-    """Its head waits for the first token, so that a refusal has its status. A client that goes
-    ends the answer.
+    """An ASGI response that generates and sends one chat completion.
+
+    The HTTP headers are withheld until the first text is ready, so that an early error gets its
+    proper status code. Generation is cancelled if the client disconnects.
     """
 
     def __init__(self, chats: Chats, body: bytes, created_s: int) -> None:
         super().__init__()
         self._chats = chats
-        self._asked = body
+        self._request_body = body
         self._head = {"id": f"chatcmpl-{secrets.token_hex(12)}", "created": created_s}
         self._has_begun = False
         self._text = ""
@@ -132,19 +149,23 @@ class ChatResponse(Response):
             await send({"type": "http.response.body"})
 
     async def _answer(self) -> Response | None:
-        """None once it has been streamed."""
+        """Generate the completion, and return the response to send, or None if it was streamed."""
         try:
             try:
-                self._request = msgspec.json.decode(self._asked, type=_ChatRequest)
+                self._request = msgspec.json.decode(self._request_body, type=_ChatRequest)
             except MALFORMED as error:
                 raise InputError("bad-request", f"the request cannot be read: {error}") from None
             self._head["model"] = self._request.model
-            completion = await self._chats.answer(self._request.question(), self._say)
+            completion = await self._chats.answer(self._request.question(), self._emit)
         except MeshError as error:
             status, body = openai_error(error)
             if not self._has_begun:
-                again = {"retry-after": "1"} if status == 429 else {"x-should-retry": "false"}
-                return Response(msgspec.json.encode(body), status, again, "application/json")
+                retry_headers = (
+                    {"retry-after": "1"} if status == 429 else {"x-should-retry": "false"}
+                )
+                return Response(
+                    msgspec.json.encode(body), status, retry_headers, "application/json"
+                )
             await self._write(b"data: %s\n\n" % msgspec.json.encode(body))
             return None
         if not self._request.stream:
@@ -152,12 +173,13 @@ class ChatResponse(Response):
         await self._finish(completion)
         return None
 
-    async def _say(self, text: str) -> None:
+    async def _emit(self, text: str) -> None:
+        """Collect a piece of text and stream it if requested. Empty text sends a keepalive."""
         self._text += text
         if text and self._request.stream:
             await self._delta({"content": text})
         elif self._has_begun:
-            await self._write(b": waiting\n\n")  # keeps the client's read time-out from passing
+            await self._write(b": waiting\n\n")  # An SSE comment prevents a client read timeout.
 
     async def _finish(self, completion: Completion) -> None:
         await self._delta({}, completion.finish_reason, meshd=completion.speed)
@@ -166,6 +188,9 @@ class ChatResponse(Response):
         await self._write(b"data: [DONE]\n\n")
 
     async def _delta(self, delta: dict[str, str], reason: str | None = None, **more: Any) -> None:
+        """Send one streamed chunk, preceded by the headers and the role chunk if it is
+        the first.
+        """
         if not self._has_begun:
             self._has_begun = True
             headers = [(b"content-type", b"text/event-stream"), (b"cache-control", b"no-cache")]
@@ -182,6 +207,7 @@ class ChatResponse(Response):
         await self._send({"type": "http.response.body", "body": data, "more_body": True})
 
     def _whole(self, completion: Completion) -> bytes:
+        """Return the JSON body of a non-streamed completion."""
         message = {"role": "assistant", "content": self._text, "refusal": None}
         ending = {"logprobs": None, "finish_reason": completion.finish_reason}
         body = {
@@ -193,6 +219,7 @@ class ChatResponse(Response):
 
 
 def _usage(completion: Completion) -> dict[str, int]:
-    asked = completion.prompt_tokens
-    said = completion.completion_tokens
-    return {"prompt_tokens": asked, "completion_tokens": said, "total_tokens": asked + said}
+    prompt = completion.prompt_tokens
+    generated = completion.completion_tokens
+    total = prompt + generated
+    return {"prompt_tokens": prompt, "completion_tokens": generated, "total_tokens": total}

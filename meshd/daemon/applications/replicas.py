@@ -1,4 +1,4 @@
-"""The replicas on this node: models that keepers have it hold, and the requests they answer."""
+"""Host model replicas on this node: load them when controllers ask, and serve their requests."""
 
 from __future__ import annotations
 
@@ -36,31 +36,51 @@ from protocols.serve import (
 from protocols.types import SECOND, Instant, NodeId
 
 REPLICAS_A_SLOT_MAX = 8
+"""Maximum number of replicas that a node hosts for each of its job slots."""
 
 LEASE_S = 300.0
-"""A replica whose keeper is not heard for so long is unloaded."""
+"""Lease of a replica: it is unloaded if its controller sends no load request for this long."""
 
 QUEUED_MAX = 1_024
+"""Maximum number of requests queued at one replica. Further ones are rejected as "replica-busy"."""
+
 QUEUED_BYTES_MAX = 256 << 20
+"""Maximum total payload size of the requests queued at one replica."""
 
 BATCH_MAX = 16
+"""Maximum number of frames passed to a model worker in one batch."""
+
 BATCH_BYTES_MAX = 16 << 20
+"""Maximum total input size of the frames in one batch."""
 
 ANSWERS_MAX = 8
-"""Answers that one stage works on at a time; as many caches again as a spare."""
+"""Maximum number of responses that one stage of a language model generates concurrently.
+
+A stage holds up to twice this number of KV caches, including those that it keeps as a standby.
+"""
 
 COPY_TOKENS = 4
-"""Rows go to the spare for so many tokens at once. Those that it lacks are computed again."""
+"""Number of tokens after which a stage copies its new KV cache rows to its standby.
+
+After a failover, the standby recomputes the rows that it has not received.
+"""
 
 ENDED_ANSWERS_MAX = 256
-"""Remembered, since the end of an answer may overtake its last step."""
+"""Number of finished sessions that a replica remembers as tombstones.
+
+A `DropCache` message can overtake the session's last step, which must not recreate the cache.
+"""
 
 CACHE_IDLE_NS = 60 * SECOND
+"""Real time after which an unused KV cache is freed."""
 
 Work: TypeAlias = Infer | Step | CacheRows | DropCache
+"""Any message that a replica processes through its request queue."""
 
 
 class _Queued(NamedTuple):
+    """A request in a replica's queue, with its sender and its arrival time."""
+
     node: NodeId
     work: Work
     at: Instant
@@ -75,23 +95,31 @@ class _Queued(NamedTuple):
 
 @dataclass(slots=True)
 class _Cache:
+    """Bookkeeping for one session's KV cache. The tensors themselves are in the worker process."""
+
     used_at: Instant
     held: int = 0
-    """Tokens."""
+    """Number of tokens whose keys and values are in the cache."""
     is_own: bool = False
-    """This stage computes for it, and is not only its spare."""
+    """Whether this replica has computed steps of the session, instead of only being its standby."""
     standby: NodeId | None = None
+    """The node to which this cache is being copied, if any."""
     copied: int = 0
+    """Number of tokens whose cache rows have been sent to the standby."""
 
 
 class LoadedPart:
-    """One stage, or one whole model, in a worker. It takes its requests in order."""
+    """A replica on this node: a whole model, or one stage of a model, loaded in a worker process.
+
+    The replica queues its requests and processes them in arrival order.
+    """
 
     def __init__(
-        self, context: DaemonContext, messenger: ModelMessenger, keeper: NodeId, load: Load
+        self, context: DaemonContext, messenger: ModelMessenger, controller: NodeId, load: Load
     ) -> None:
-        self.controller = keeper
+        self.controller = controller
         self.lease = trio.move_on_at(trio.current_time() + LEASE_S)
+        """Cancel scope that stops the replica. Each load request extends its deadline."""
         self.state: Literal["loading", "ready", "failed"] = "loading"
         self._context = context
         self._messenger = messenger
@@ -99,7 +127,7 @@ class LoadedPart:
         self._stage = load.stage
         self._queue: deque[_Queued] = deque()
         self._queued_bytes = 0
-        self._news = trio.lowlevel.ParkingLot()
+        self._wakeup = trio.lowlevel.ParkingLot()
         self._quota = RequestQuota(load.spec.quota)
         self._caches: dict[int, _Cache] = {}
         self._ended: deque[int] = deque(maxlen=ENDED_ANSWERS_MAX)
@@ -109,7 +137,11 @@ class LoadedPart:
         self._busy_since: Instant | None = None
 
     async def run(self) -> None:
-        """Until its lease ends. Raises MeshError."""
+        """Fetch and load the model, then process requests until cancelled by the end of the lease.
+
+        Raises:
+            MeshError: If the model cannot be fetched or loaded, or if its worker fails.
+        """
         spec = self._spec
         part = self._spec.parts[self._stage]
         files = {MODEL_FILE: part.model} | ({WEIGHTS_FILE: part.weights} if part.weights else {})
@@ -121,13 +153,14 @@ class LoadedPart:
             self.report()
             while True:
                 while not self._queue:
-                    await self._news.park()
+                    await self._wakeup.park()
                 self._busy_since = real_now()
                 await self._work(worker)
                 self._busy_ns += real_now() - self._busy_since
                 self._busy_since = None
 
     def report(self) -> None:
+        """Send the replica's state and utilisation to its controller, and free idle KV caches."""
         now = real_now()
         if self._busy_since is not None:
             self._busy_ns = self._busy_ns + now - self._busy_since
@@ -142,7 +175,9 @@ class LoadedPart:
                 self.take(self.controller, DropCache(self._spec.id, session))
 
     def take(self, node: NodeId, work: Work) -> None:
-        """Queue it, or tell its client why not."""
+        """Queue a request from a node, or reject it as "not-loaded", "replica-busy" or
+        "over-quota".
+        """
         queued = _Queued(node, work, real_now())
         if self.state != "ready" or isinstance(work, Infer) != (self._spec.kind == "onnx"):
             return reject(self._messenger, node, work, "not-loaded", "the model is not loaded here")
@@ -158,14 +193,19 @@ class LoadedPart:
             )
         self._queue.append(queued)
         self._queued_bytes += queued.size
-        self._news.unpark_all()
+        self._wakeup.unpark_all()
 
     def end_answer(self, node: NodeId, drop: DropCache) -> None:
+        """Free the KV cache of a finished session, and ignore any of its steps that
+        arrive later.
+        """
         self._ended.append(drop.session)
         self.take(node, drop)
 
     def abandon(self) -> None:
-        """It has ended: its clients send elsewhere."""
+        """Reject all queued requests after the replica has stopped, so that clients retry
+        elsewhere.
+        """
         self.state = "failed"
         while self._queue:
             self.take(*self._next()[:2])
@@ -176,7 +216,11 @@ class LoadedPart:
         return queued
 
     async def _work(self, worker: ModelWorker) -> None:
-        """A request stays in the queue until it is done."""
+        """Process the request at the head of the queue.
+
+        The request is removed only when it is done, so that `abandon` rejects it if the worker
+        fails.
+        """
         node, work, _ = self._queue[0]
         match work:
             case Infer():
@@ -196,6 +240,7 @@ class LoadedPart:
         self._next()
 
     async def _infer(self, worker: ModelWorker) -> None:
+        """Run a batch of frames from the head of the queue, and send each client its result."""
         began = real_now()
         frames = list[Infer]()
         for queued in self._queue:
@@ -217,6 +262,9 @@ class LoadedPart:
             before_ns += 0 if reply.batches else result.compute_ns
 
     def _cache(self, session: int) -> _Cache | None:
+        """Return a session's KV cache record, creating it if needed, or None if there is
+        no room.
+        """
         if session not in self._caches and len(self._caches) < 2 * ANSWERS_MAX:
             self._caches[session] = _Cache(0)
         if (cache := self._caches.get(session)) is not None:
@@ -224,6 +272,11 @@ class LoadedPart:
         return cache
 
     async def _step(self, worker: ModelWorker, node: NodeId, step: Step) -> None:
+        """Run one step, and send the result to the next stage or the sampled token to the client.
+
+        Report a cache miss instead if earlier tokens are missing from the KV cache. When a copy is
+        due, also send the new cache rows to the standby.
+        """
         is_full = sum(cache.is_own for cache in self._caches.values()) >= ANSWERS_MAX
         cache = None if is_full and step.session not in self._caches else self._cache(step.session)
         if cache is None or len(step.route) != len(self._spec.parts):
@@ -233,10 +286,10 @@ class LoadedPart:
             return self._messenger.send(
                 step.client, CacheMiss(step.session, step.attempt, cache.held)
             )
-        spare = step.route[step.stage][1]
+        standby = step.route[step.stage][1]
         end = step.position + step.tokens
-        copied = min(cache.copied, step.position) if spare == cache.standby else 0
-        is_due = spare is not None and (end % COPY_TOKENS == 0 or end - copied > COPY_TOKENS)
+        copied = min(cache.copied, step.position) if standby == cache.standby else 0
+        is_due = standby is not None and (end % COPY_TOKENS == 0 or end - copied > COPY_TOKENS)
         run = RunStep(
             step.session,
             step.position,
@@ -250,24 +303,27 @@ class LoadedPart:
             return reject(self._messenger, node, step, reply.code, reply.message)
         cache.held = max(cache.held, end)
         cache.is_own = True
-        cache.standby = spare
+        cache.standby = standby
         cache.copied = copied + reply.row_count
         compute_ns = step.compute_ns + reply.compute_ns
-        is_copied = step.is_copied and (spare is None or cache.copied == end)
+        is_copied = step.is_copied and (standby is None or cache.copied == end)
         if (stage := step.stage + 1) < len(step.route):
             done = {"compute_ns": compute_ns, "is_copied": is_copied}
             onward = replace(step, stage=stage, data=reply.data, **done)
             self._messenger.send(step.route[stage][0], onward)
         elif reply.tokens:
-            drawn = SampledToken(step.session, end, reply.tokens[0], compute_ns, is_copied)
-            self._messenger.send(step.client, drawn)
-        if spare is not None and is_due:
+            sampled = SampledToken(step.session, end, reply.tokens[0], compute_ns, is_copied)
+            self._messenger.send(step.client, sampled)
+        if standby is not None and is_due:
             rows = CacheRows(step.model, step.session, step.stage, copied, reply.rows)
-            self._messenger.send(spare, rows)
+            self._messenger.send(standby, rows)
 
 
 def reject(messenger: ModelMessenger, node: NodeId, work: Work, code: str, message: str) -> None:
-    """Tell the client of a frame or a step. Rows that a spare misses are computed again."""
+    """Send a rejection to the client of a frame or a generation step.
+
+    Other work is dropped silently: cache rows that a standby misses are recomputed when needed.
+    """
     if isinstance(work, Infer):
         messenger.send(node, Rejected(work.session, work.number, code, message[:TEXT_MAX]))
     elif isinstance(work, Step):
@@ -275,7 +331,11 @@ def reject(messenger: ModelMessenger, node: NodeId, work: Work, code: str, messa
 
 
 class ReplicaHost:
-    """Loads models under the conditions under which this node takes jobs."""
+    """Loads and unloads the replicas on this node, and passes each request to the right one.
+
+    The node hosts replicas under the same conditions as jobs: it needs slots, and it must accept
+    remote jobs if the controller is another node.
+    """
 
     def __init__(
         self, context: DaemonContext, messenger: ModelMessenger, nursery: trio.Nursery
@@ -285,37 +345,44 @@ class ReplicaHost:
         self._nursery = nursery
         self._parts: dict[tuple[int, int], LoadedPart] = {}
 
-    def on_load(self, keeper: NodeId, load: Load) -> None:
+    def on_load(self, controller: NodeId, load: Load) -> None:
+        """Start a replica or renew its lease, and report its state or a refusal to the
+        controller.
+        """
         part = self._parts.get((load.spec.id, load.stage))
         config = self._context.config
         if part is not None:
-            if part.controller == keeper:
+            if part.controller == controller:
                 part.lease.deadline = trio.current_time() + LEASE_S
                 part.report()
-        elif keeper != self._context.me and not config.accepts_remote_jobs:
-            self._fail(keeper, load, MeshError("remote-not-allowed", "it takes no work of others"))
+        elif controller != self._context.me and not config.accepts_remote_jobs:
+            self._fail(
+                controller, load, MeshError("remote-not-allowed", "it takes no work of others")
+            )
         elif len(self._parts) >= REPLICAS_A_SLOT_MAX * config.slots:
             message = f"it holds {len(self._parts)} replicas, {REPLICAS_A_SLOT_MAX} for each slot"
-            self._fail(keeper, load, MeshError("replicas-full", message))
+            self._fail(controller, load, MeshError("replicas-full", message))
         elif load.stage < len(load.spec.parts):
-            part = LoadedPart(self._context, self._messenger, keeper, load)
+            part = LoadedPart(self._context, self._messenger, controller, load)
             self._parts[load.spec.id, load.stage] = part
             self._nursery.start_soon(self._run, part, load)
             part.report()
 
-    def on_unload(self, keeper: NodeId, unload: Unload) -> None:
+    def on_unload(self, controller: NodeId, unload: Unload) -> None:
+        """Stop a replica, provided that the request comes from the controller that loaded it."""
         part = self._parts.get((unload.model, unload.stage))
-        if part is not None and part.controller == keeper:
+        if part is not None and part.controller == controller:
             part.lease.cancel()
 
     def on_work(self, node: NodeId, work: Work) -> None:
+        """Pass a request to the replica that it addresses, or reject it as "not-loaded"."""
         if isinstance(work, DropCache):
             for (model, _), each in self._parts.items():
                 if model == work.model:
                     each.end_answer(node, work)
             return
         if isinstance(work, Step):
-            self._messenger.streams.shun(work.silent)
+            self._messenger.streams.route_around(work.silent)
         part = self._parts.get((work.model, 0 if isinstance(work, Infer) else work.stage))
         if part is None:
             return reject(self._messenger, node, work, "not-loaded", "the model is not loaded here")
@@ -330,7 +397,7 @@ class ReplicaHost:
         del self._parts[load.spec.id, load.stage]
         part.abandon()
 
-    def _fail(self, keeper: NodeId, load: Load, error: MeshError) -> None:
+    def _fail(self, controller: NodeId, load: Load, error: MeshError) -> None:
         message = f"{self._context.node.config.name}: {error.message}"[:TEXT_MAX]
         state = ReplicaState(load.spec.id, load.stage, "failed", code=error.code, message=message)
-        self._messenger.send(keeper, state)
+        self._messenger.send(controller, state)

@@ -1,4 +1,4 @@
-"""The three parts that a daemon may play for served models, and which of them hears what."""
+"""Assemble a daemon's model serving components, and dispatch incoming messages to them."""
 
 from __future__ import annotations
 
@@ -19,7 +19,11 @@ from protocols.types import NodeId
 
 
 class Serving:
-    """Keeper of the models that were served here, host of replicas, and gateway of clients."""
+    """The three roles of a daemon in model serving, which share one messenger.
+
+    The daemon is the controller of the models that were served from it, the host of the replicas
+    that controllers place on it, and the gateway through which local programs use any model.
+    """
 
     def __init__(self, context: DaemonContext, streams: MeshStreams, nursery: trio.Nursery) -> None:
         self._context = context
@@ -34,7 +38,10 @@ class Serving:
         messenger.on_broken = self.gateway.on_broken
 
     def start(self) -> None:
-        shutil.rmtree(self._context.home / FOLDER, ignore_errors=True)  # left by a crash
+        """Remove stale worker directories, restore the saved deployments and run their
+        controllers.
+        """
+        shutil.rmtree(self._context.home / FOLDER, ignore_errors=True)  # Left over from a crash.
         self.controllers.restore()
         self._nursery.start_soon(self.controllers.run)
 

@@ -1,4 +1,7 @@
-"""The streams of one daemon: trio streams whose bytes travel in packets of the mesh."""
+"""Asynchronous (trio) byte streams between daemons, carried in the mesh's packets.
+
+This module connects the sans-I/O `Connection` to the node's packet forwarding and to timers.
+"""
 
 from __future__ import annotations
 
@@ -32,66 +35,90 @@ from protocols.stream import (
 from protocols.types import SECOND, Instant, NodeId
 
 STREAMS_MAX = 1_024
+"""Maximum number of open streams on one daemon."""
+
 FROM_ONE_MAX = 256
-"""Streams with one other node."""
+"""Maximum number of open streams between this daemon and any one other node."""
 
 ENDED_MAX = 4_096
-"""Streams that are remembered after their end, so that a late packet opens none of them again."""
+"""Number of closed streams remembered as tombstones, so that a late packet cannot reopen one."""
 
 PACKET_LIFETIME_NS = 30 * SECOND
+"""Real time after which the mesh discards an undelivered packet of a stream."""
 
 DATAGRAMS_HELD_MAX = 256
-"""Datagrams are dropped while so many packets are in custody here."""
+"""Number of packets in this node's custody at which it starts to drop outgoing datagrams."""
 
 DATAGRAMS_WAITING_MAX = 256
-"""For the reader of one stream; the oldest is dropped."""
+"""Maximum number of unread datagrams per stream. On overflow the oldest is dropped."""
 
-SHUN_S = 5.0
-"""By then the mesh's own detector has found a silent node."""
+ROUTE_AROUND_S = 5.0
+"""Time for which stream packets avoid a node that has missed its heartbeats.
+
+This is long enough for the mesh's own failure detector to notice the failure and take over.
+"""
 
 Acceptor = Callable[["MeshStream", Target], Awaitable[None]]
+"""Callback that handles a stream opened by another node, given the service that it asks for."""
+
 Links = tuple[tuple[NodeId, NodeId], ...]
+"""A set of links, each given by the nodes at its two ends."""
 
 
 def real_now() -> Instant:
+    """Return trio's monotonic clock in nanoseconds. This is real time, not mission time."""
     return round(trio.current_time() * SECOND)
 
 
 class MeshStream:
-    """One stream with another node. Its calls raise the MeshError that has ended it."""
+    """A reliable, bidirectional byte stream to another node, which can also carry datagrams.
+
+    After the stream has been reset, its async methods raise the `MeshError` that caused the reset.
+    """
 
     def __init__(self, streams: MeshStreams, node: NodeId, connection: Connection) -> None:
         self.node = node
         self.connection = connection
         self.error: MeshError | None = None
+        """The error with which the stream was reset, or None if it has not been reset."""
         self._datagrams: deque[bytes] = deque(maxlen=DATAGRAMS_WAITING_MAX)
         self._streams = streams
         self._changed = trio.lowlevel.ParkingLot()
         self._timer = trio.CancelScope()
 
     def write(self, data: bytes) -> None:
-        """Queue bytes, however many wait."""
+        """Queue bytes for sending without blocking. Unlike `send_all`, this has no backpressure."""
         self.connection.write(data)
         self.flush()
 
     async def send_all(self, data: bytes) -> None:
+        """Queue bytes, then wait until less than one segment remains unsent (backpressure)."""
         self._check()
         self.write(data)
         await self._wait(lambda: self.connection.unsent_bytes < SEGMENT_BYTES_MAX)
 
     def send_eof(self) -> None:
+        """Close the sending direction after the data already written. Receiving remains
+        possible.
+        """
         self.connection.finish()
         self.flush()
 
     def send_datagram(self, data: bytes, *, always: bool = False) -> None:
-        """Dropped while many packets wait here, unless `always`."""
+        """Send an unreliable, unordered datagram alongside the byte stream.
+
+        The datagram is dropped if this node's packet queue is congested, unless `always` is true.
+        """
         if self.error is None and (always or self._streams.has_room()):
             connection = self.connection
             self._streams.send(self.node, Datagram(connection.stream, data, connection.target))
 
     async def receive_some(self) -> bytes:
-        """The next bytes; none at the end. What came before a reset is still read."""
-        while not (data := self.connection.read()) and not self.connection.is_read_out:
+        """Wait for data and return it, or return b"" at the end of the stream.
+
+        Data that arrived before a reset is returned before the reset's error is raised.
+        """
+        while not (data := self.connection.read()) and not self.connection.is_at_eof:
             self._check()
             await self._changed.park()
         self.flush()
@@ -109,20 +136,30 @@ class MeshStream:
     async def wait_closed(self) -> None:
         await self._wait(lambda: self.connection.is_closed)
 
-    def reset(self, error: MeshError, *, tell: bool = True) -> None:
-        """End it at once, unless it has ended."""
+    def reset(self, error: MeshError, *, notify_peer: bool = True) -> None:
+        """Abort the stream with an error. Do nothing if the stream has already ended.
+
+        Args:
+            error: The error that pending and future calls raise.
+            notify_peer: Whether to send the error to the peer in a `Reset` message.
+        """
         if self.error is None and not self.connection.is_closed:
             self.error = error
-            if tell:
-                self._streams.send(self.node, self.farewell())
+            if notify_peer:
+                self._streams.send(self.node, self.final_reset())
             self.flush()
 
-    def farewell(self) -> Reset:
+    def final_reset(self) -> Reset:
+        """Return the `Reset` message that tells the peer why this stream has ended."""
         error = self.error or MeshError("stream-closed", "the stream has ended")
         return Reset(self.connection.stream, error.code, error.message[:TEXT_MAX])
 
     def flush(self) -> None:
-        """Send what is due, and wake those that wait. A stream that fills its window is bulk."""
+        """Send the segments that are due, rearm the timer, and wake all waiting tasks.
+
+        Large segments are sent at bulk priority while more data is waiting to be sent, so that a
+        big transfer does not delay interactive traffic.
+        """
         connection = self.connection
         for segment in connection.poll(real_now()) if self.error is None else ():
             is_bulk = connection.unsent_bytes > 0 and len(segment.data) > SMALL_BYTES
@@ -133,8 +170,8 @@ class MeshStream:
             self._timer.deadline = connection.next_deadline() / SECOND
         self._changed.unpark_all()
 
-    async def keep_time(self) -> None:
-        """Send again, acknowledge and keep alive, until the stream has ended."""
+    async def run_timers(self) -> None:
+        """Run the retransmission, delayed-ack, keepalive and idle timers until the stream ends."""
         while self.error is None and not self.connection.is_closed:
             with trio.CancelScope(deadline=self.connection.next_deadline() / SECOND) as self._timer:
                 await trio.sleep(math.inf)
@@ -154,7 +191,10 @@ class MeshStream:
 
 
 class MeshStreams:
-    """Opens streams, and gives each that another node opens to `accept`, in a task of its own."""
+    """Manages all streams of one daemon: opens and accepts them, and demultiplexes their packets.
+
+    Each stream that another node opens is passed to the `accept` callback in a new task.
+    """
 
     def __init__(self, context: DaemonContext, nursery: trio.Nursery, accept: Acceptor) -> None:
         self._context = context
@@ -164,25 +204,34 @@ class MeshStreams:
         self._streams: dict[NodeId, dict[int, MeshStream]] = {}
         self._count = 0
         self._ended: OrderedDict[tuple[NodeId, int], Reset] = OrderedDict()
-        self._shunned: dict[NodeId, tuple[float, Links]] = {}
+        self._avoided: dict[NodeId, tuple[float, Links]] = {}
 
     def open(self, node: NodeId, target: Target) -> MeshStream:
-        """Bytes may be written at once. Raises MeshError "streams-full" or "node-too-old"."""
+        """Open a stream to a service on another node. Data can be written at once, with no
+        handshake.
+
+        Raises:
+            MeshError: "streams-full" if too many streams are open, or "node-too-old" if the node
+                does not support streams.
+        """
         self.check_node(node)
-        if (error := self._crowding(node)) is not None:
+        if (error := self._limit_error(node)) is not None:
             raise error
         return self._add(node, Connection(secrets.randbits(62), target, real_now()))
 
     def check_node(self, node: NodeId) -> None:
+        """Raise `MeshError` "node-too-old" if a node is known not to support streams."""
         member = self._context.node.router.members.get(node)
         if member is not None and STREAMS not in member.presence.features:
             message = f"{member.presence.name} runs a release without streams; upgrade it"
             raise MeshError("node-too-old", message)
 
     def has_room(self) -> bool:
+        """Return whether this node holds few enough packets for a datagram to be sent."""
         return len(self._context.node.forwarder.tables().custody.packets) < DATAGRAMS_HELD_MAX
 
     def send(self, node: NodeId, message: StreamMessage, *, is_bulk: bool = False) -> None:
+        """Send one stream message to a node as a packet, at bulk or interactive priority."""
         context = self._context
         offer = PayloadOffered(
             packet=self._ids.next(context.clock.now()),
@@ -195,19 +244,27 @@ class MeshStreams:
         )
         context.driver.post(offer)
 
-    def shun(self, nodes: Iterable[NodeId]) -> None:
-        """Send around nodes that have fallen silent, before the mesh has found them so."""
+    def route_around(self, nodes: Iterable[NodeId]) -> None:
+        """Route stream packets around unresponsive nodes before the mesh has detected their
+        failure.
+
+        The nodes are avoided for `ROUTE_AROUND_S`. If any of them is new, all streams retransmit
+        their unacknowledged segments, because that node may have been relaying them.
+        """
         now = trio.current_time()
-        self._shunned = {node: entry for node, entry in self._shunned.items() if entry[0] > now}
+        self._avoided = {node: entry for node, entry in self._avoided.items() if entry[0] > now}
         known = (node for node in nodes if node in self._context.node.router.members)
-        new = [node for node in known if node not in self._shunned and node != self._context.me]
-        self._shunned |= {node: (now + SHUN_S, self._links_of(node)) for node in new}
+        new = [node for node in known if node not in self._avoided and node != self._context.me]
+        self._avoided |= {node: (now + ROUTE_AROUND_S, self._links_of(node)) for node in new}
         for streams in self._streams.values() if new else ():
             for stream in streams.values():
-                stream.connection.resend()
+                stream.connection.retransmit_all()
                 stream.flush()
 
     def _links_of(self, node: NodeId) -> Links:
+        """Return the current links of a node: its standing links and its active planned
+        contacts.
+        """
         router = self._context.node.router
         now = self._context.clock.now()
         index = router.node_index
@@ -220,15 +277,17 @@ class MeshStreams:
         return tuple((peer, node) for peer in peers if peer is not None)
 
     def _links_to_avoid(self, destination: NodeId) -> Links:
-        if not self._shunned:
+        """Return the links of all avoided nodes, except those of the destination itself."""
+        if not self._avoided:
             return ()
         now = trio.current_time()
-        others = (entry for node, entry in self._shunned.items() if node != destination)
+        others = (entry for node, entry in self._avoided.items() if node != destination)
         return tuple(link for end, links in others if end > now for link in links)[:DEAD_LINKS_MAX]
 
-    # --- packets that come ------------------------------------------------------------------------
+    # --- incoming packets -------------------------------------------------------------------------
 
     def on_payload(self, payload: PayloadArrived | PayloadLost) -> None:
+        """Deliver an incoming packet to its stream, or handle the loss of an outgoing packet."""
         if isinstance(payload, PayloadLost):
             return self._on_lost(payload)
         node = payload.source
@@ -236,12 +295,12 @@ class MeshStreams:
             message = STREAM.decode(payload.payload)
         except ProtocolError as error:
             return self._context.driver.report(refusal(node, error))
-        if node == self._context.me:  # both ends are here: each needs a number of its own
+        if node == self._context.me:  # Loopback: the two ends need different stream ids.
             message = replace(message, stream=message.stream ^ 1)
         stream = self._streams.get(node, {}).get(message.stream)
         if isinstance(message, Reset):
             if stream is not None:
-                stream.reset(MeshError(message.code, message.message), tell=False)
+                stream.reset(MeshError(message.code, message.message), notify_peer=False)
             return
         stream = stream or self._admit(node, message)
         if stream is None:
@@ -253,13 +312,14 @@ class MeshStreams:
             stream.on_datagram(message.data)
 
     def _admit(self, node: NodeId, first: Segment | Datagram) -> MeshStream | None:
-        farewell = self._ended.get((node, first.stream))
-        if farewell is None and first.target is None:
-            farewell = Reset(first.stream, "stream-closed", "the other daemon has started anew")
-        if farewell is None and (error := self._crowding(node)) is not None:
-            farewell = Reset(first.stream, error.code, error.message)
-        if farewell is not None:
-            self.send(node, farewell)
+        """Accept the new stream that a packet opens, or reply with a `Reset` and return None."""
+        final_reset = self._ended.get((node, first.stream))
+        if final_reset is None and first.target is None:
+            final_reset = Reset(first.stream, "stream-closed", "the other daemon has started anew")
+        if final_reset is None and (error := self._limit_error(node)) is not None:
+            final_reset = Reset(first.stream, error.code, error.message)
+        if final_reset is not None:
+            self.send(node, final_reset)
             return None
         assert first.target is not None
         stream = self._add(node, Connection(first.stream, None, real_now()))
@@ -273,14 +333,21 @@ class MeshStreams:
             stream.reset(error)
 
     def _on_lost(self, lost: PayloadLost) -> None:
-        """Without a route, a stream that is being opened fails. An open one waits for a route."""
+        """Fail the streams that are still being opened to a destination that has no route.
+
+        Established streams stay open and keep retransmitting until a route appears or they time
+        out.
+        """
         if lost.code in ("no-route", "unknown-node", "expires-before-arrival"):
             message = f"no route leads to {self._context.names.name_of(lost.destination)} now"
             for stream in tuple(self._streams.get(lost.destination, {}).values()):
                 if stream.connection.target is not None:
-                    stream.reset(MeshError("no-route", message), tell=False)
+                    stream.reset(MeshError("no-route", message), notify_peer=False)
 
-    def _crowding(self, node: NodeId) -> MeshError | None:
+    def _limit_error(self, node: NodeId) -> MeshError | None:
+        """Return the "streams-full" error if no further stream with a node is allowed,
+        else None.
+        """
         if self._count < STREAMS_MAX and len(self._streams.get(node, ())) < FROM_ONE_MAX:
             return None
         message = f"a daemon has at most {STREAMS_MAX:,} streams, and {FROM_ONE_MAX} with one node"
@@ -290,17 +357,18 @@ class MeshStreams:
         stream = MeshStream(self, node, connection)
         self._streams.setdefault(node, {})[connection.stream] = stream
         self._count += 1
-        self._nursery.start_soon(self._keep, stream)
+        self._nursery.start_soon(self._run_stream, stream)
         return stream
 
-    async def _keep(self, stream: MeshStream) -> None:
-        await stream.keep_time()
+    async def _run_stream(self, stream: MeshStream) -> None:
+        """Run a stream's timers until it ends, then replace it with a tombstone."""
+        await stream.run_timers()
         node = stream.node
         number = stream.connection.stream
         del self._streams[node][number]
         self._count -= 1
         if not self._streams[node]:
             del self._streams[node]
-        self._ended[node, number] = stream.farewell()
+        self._ended[node, number] = stream.final_reset()
         if len(self._ended) > ENDED_MAX:
             self._ended.popitem(last=False)

@@ -1,4 +1,4 @@
-"""Tasks that end together, and errors that stay what they were."""
+"""A trio nursery that unwraps a `MeshError` from its exception group."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from protocols.errors import MeshError
 
 @asynccontextmanager
 async def task_group() -> AsyncIterator[trio.Nursery]:
-    """A nursery that raises the first MeshError of its tasks as it is, without a group."""
+    """Open a nursery that raises its tasks' first `MeshError` directly, not in an exception group.
+
+    If any task raises another kind of exception, the whole group propagates unchanged.
+    """
     try:
         async with trio.open_nursery() as nursery:
             yield nursery

@@ -1,4 +1,4 @@
-"""The far end of a tunnel: what this node exposes, and the sockets that it opens for others."""
+"""The remote end of tunnels: check requests against the allowlist, and connect to their targets."""
 
 from __future__ import annotations
 
@@ -20,17 +20,26 @@ from protocols.errors import MALFORMED, MeshError
 from protocols.stream import DATAGRAM_BYTES_MAX, SEGMENT_BYTES_MAX, Target
 
 FILE = "exposed.json"
+"""Name of the file in the daemon's home that stores the allowlist of `meshd expose`."""
+
 EXPOSURES_MAX = 256
+"""Maximum number of rules in a daemon's allowlist of exposed targets."""
+
 CONNECT_S = 10.0
+"""Timeout for resolving a tunnel's target host and connecting to it."""
 
 CONNECTED = b"\x00"
-"""The first byte from the far end: it has reached the target."""
+"""The byte that the remote end of a tunnel sends first, to confirm that it reached the target."""
 
 _BROKEN = (trio.BrokenResourceError, trio.ClosedResourceError)
+"""The exceptions that trio raises when a local socket has been reset or closed."""
 
 
 class TunnelExit:
-    """Reaches nothing unless it was told to; what it was told survives a restart."""
+    """Accepts tunnels from other nodes, and connects them to the targets that this node exposes.
+
+    Every target is denied unless `meshd expose` has allowed it. The allowlist survives a restart.
+    """
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
@@ -38,6 +47,7 @@ class TunnelExit:
         self.exposures: list[Exposure] = []
 
     def restore(self) -> None:
+        """Load the saved allowlist. If the file is unreadable, report that and expose nothing."""
         try:
             self.exposures = msgspec.json.decode(self._path.read_bytes(), type=list[Exposure])
         except FileNotFoundError:
@@ -47,7 +57,13 @@ class TunnelExit:
             self._context.driver.report(Note("unreadable-file", {"message": message}))
 
     def change(self, exposures: Iterable[Exposure], *, wanted: bool) -> None:
-        """Raises MeshError "exposures-full" or "unwritable-file". Open tunnels stay."""
+        """Add rules to the allowlist, or remove them if `wanted` is false, and save the result.
+
+        A rule replaces an existing one for the same target. Open tunnels are not affected.
+
+        Raises:
+            MeshError: "exposures-full" if there would be too many rules, or "unwritable-file".
+        """
         given = {str(each): each for each in exposures}
         after = [each for each in self.exposures if str(each) not in given]
         after += given.values() if wanted else ()
@@ -58,7 +74,13 @@ class TunnelExit:
         self.exposures = after
 
     async def accept(self, stream: MeshStream, target: Target) -> None:
-        """Carry a tunnel that another node has opened. Raises MeshError, for that node."""
+        """Connect a tunnel that another node has opened to its target, and relay data until it
+        ends.
+
+        Raises:
+            MeshError: "not-exposed" or "target-unreachable". The caller sends the error to the node
+                that opened the tunnel.
+        """
         try:
             with trio.fail_after(CONNECT_S):
                 connected = await self._connect(stream, target)
@@ -74,7 +96,12 @@ class TunnelExit:
                 await _relay_datagrams(connected, stream)
 
     async def _connect(self, stream: MeshStream, target: Target) -> trio.socket.SocketType:
-        """To an address that was checked, not to a name: that may lead elsewhere a moment later."""
+        """Resolve the target, and return a socket connected to an address that the allowlist
+        permits.
+
+        The socket connects to the address that was checked, never to the name, because a second
+        lookup could return a different address (DNS rebinding).
+        """
         rules = exposures_for(self.exposures, stream.node, target.service, target.port)
         kind = socket.SOCK_STREAM if target.service == "tcp" else socket.SOCK_DGRAM
         found: list[Any] = []
@@ -93,6 +120,9 @@ class TunnelExit:
         return await _connected(allowed[-1][0], kind, allowed[-1][1])
 
     def _refusal(self, stream: MeshStream, target: Target) -> MeshError:
+        """Log a denied tunnel request, and return the "not-exposed" error for the
+        requesting node.
+        """
         host = "" if target.host == LOCALHOST else f"{target.host}:"
         wanted = f"{host}{target.port}{'/udp' * (target.service == 'udp')}"
         self._context.driver.report(Note("not-exposed", {"node": stream.node, "target": wanted}))
@@ -117,9 +147,18 @@ async def _connected(family: int, kind: int, address: Any) -> trio.socket.Socket
 async def splice(
     local: trio.SocketStream, stream: MeshStream, *, is_connected: bool = True
 ) -> tuple[int, int]:
-    """Copy both ways until both have ended; the bytes sent and received. Raises MeshError.
+    """Copy data in both directions between a TCP socket and a mesh stream until both have ended.
 
-    Unless `is_connected`, CONNECTED is still to come.
+    Args:
+        local: The TCP connection on this machine.
+        stream: The stream to the other end of the tunnel.
+        is_connected: False if the `CONNECTED` byte has yet to arrive and must be skipped.
+
+    Returns:
+        The numbers of bytes sent into the mesh and received from it.
+
+    Raises:
+        MeshError: If the stream fails with any code other than "stream-closed".
     """
     counts = [0, 0]
 
@@ -149,7 +188,7 @@ async def splice(
             tasks.start_soon(guarded, inward)
         await stream.wait_closed()
     except MeshError as error:
-        if error.code != "stream-closed" or not stream.connection.is_read_out:
+        if error.code != "stream-closed" or not stream.connection.is_at_eof:
             _abort(local)
         if error.code != "stream-closed":
             raise
@@ -158,13 +197,18 @@ async def splice(
 
 
 def _abort(local: trio.SocketStream) -> None:
-    """Its close becomes a reset, so that the program does not take a part for the whole."""
+    """Make closing the socket send a TCP reset, so that truncated data is not mistaken for
+    complete.
+    """
     with suppress(OSError):
         local.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, (1).to_bytes(4, "little") + bytes(4))
 
 
 async def _relay_datagrams(connected: trio.socket.SocketType, stream: MeshStream) -> None:
-    """Until the near end resets the stream. A port where nothing listens yet is no error."""
+    """Relay datagrams between a UDP socket and a mesh stream until the peer resets the stream.
+
+    Socket errors are ignored, because the target port may not have a listener yet.
+    """
 
     async def outward() -> None:
         while True:
