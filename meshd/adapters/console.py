@@ -1,4 +1,8 @@
-"""rich's console for tables and colours, on which text stays text. rich takes 0.1 s to load."""
+"""A `rich` console for coloured output that prints untrusted text literally.
+
+Importing `rich` takes 0.1 s, so import this module only where colour or a progress bar is needed.
+Plain output goes through `meshd.adapters.terminal`.
+"""
 
 from __future__ import annotations
 
@@ -11,12 +15,18 @@ from meshd.escaping import for_terminal
 
 
 class TextConsole(Console):
-    """Reads no markup in strings, and escapes them: styles come from `styled` alone."""
+    """A console that escapes control characters and ignores rich's markup and emoji codes.
+
+    Names from users or peers therefore cannot change the terminal's state. Use `styled` for colour.
+    """
 
     def render_str(self, text: str, **options: Any) -> Text:
         return super().render_str(for_terminal(text), **options | {"markup": False, "emoji": False})
 
 
 def styled(text: str, style: str = "", then: str = "") -> Text:
-    """Text in a style, and plain text behind it."""
+    """Return `text` in a rich style such as "red", followed by the unstyled text `then`.
+
+    Control characters in both parts are escaped.
+    """
     return Text.assemble((for_terminal(text), style), for_terminal(then))

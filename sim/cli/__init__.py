@@ -1,4 +1,4 @@
-"""The commands of meshsim. Each has a module of its own."""
+"""The `meshsim` command line: registers the commands, which live in this package's modules."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from sim.cli import (
 from sim.cli.output import EXIT_INTERRUPTED
 
 app = typer.Typer(
-    help="Experiments on a simulated mesh of satellites.",
+    help="Run and analyse experiments on a simulated satellite network.",
     no_args_is_help=True,
     add_completion=False,
     context_settings={"help_option_names": ["-h", "--help"]},
@@ -43,7 +43,7 @@ app = typer.Typer(
 
 
 class _Simulating(TyperCommand):
-    """A command that runs nodes: their kernels are compiled first, once for all its processes."""
+    """A command that first compiles the numba kernels, once for all its worker processes."""
 
     def invoke(self, ctx: Any) -> Any:
         compile_kernels(lambda line: print_status(f"meshsim: {line}"))
@@ -51,15 +51,21 @@ class _Simulating(TyperCommand):
 
 
 class _Sections(SectionedGroup):
+    """The top-level command group, whose help lists the commands under section headings."""
+
     sections: ClassVar[dict[str, tuple[str, ...]]] = {}
 
 
 for section, kind, commands in (
     ("Run experiments", _Simulating, (run.run, sweep.sweep, judge.judge, grade.grade)),
-    ("Study a sky", _Simulating, (traffic.traffic, terminals.terminals, path.path, path.readback)),
+    (
+        "Study a constellation",
+        _Simulating,
+        (traffic.traffic, terminals.terminals, path.path, path.readback),
+    ),
     ("Look at a run", _Simulating, (view.view, plot.plot)),
     ("Read results", None, (compare.compare_, trace.trace, paper.figure)),
-    ("Hold against others", _Simulating, (validate.validate, paper.reproduce, paper.field)),
+    ("Validate the model", _Simulating, (validate.validate, paper.reproduce, paper.field)),
     ("Find bugs", _Simulating, (swarm.swarm, swarm.shrink, replay.replay)),
     ("Look up", None, (scenarios.list_, scenarios.metrics, terminals.rain)),
 ):
@@ -78,13 +84,16 @@ def _show_version(wanted: bool) -> None:
 def _options(
     show: Annotated[
         bool,
-        typer.Option("--version", callback=_show_version, is_eager=True, help="Show the version."),
+        typer.Option(
+            "--version", callback=_show_version, is_eager=True, help="Print the version and exit."
+        ),
     ] = False,
 ) -> None:
     pass
 
 
 def main() -> None:
+    """Run `meshsim` with the arguments of this process. Ctrl-C exits with status 130."""
     try:
         app()
     except KeyboardInterrupt:

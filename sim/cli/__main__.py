@@ -1,4 +1,7 @@
-"""`python -m sim.cli`: the same as `meshsim`. Workers of a sweep import it without running it."""
+"""Entry point of `python -m sim.cli`, which is equivalent to `meshsim`.
+
+The worker processes of a sweep import this module too, so it must not run a command on import.
+"""
 
 from sim.cli import main
 

@@ -1,4 +1,4 @@
-"""`meshsim compare`: whether runs, drivers or settings differ, metric by metric."""
+"""`meshsim compare`: tests, metric by metric, whether runs, drivers or settings differ."""
 
 from __future__ import annotations
 
@@ -6,14 +6,12 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from rich.table import Table
-from rich.text import Text
 
-from meshd.adapters.console import styled
-from meshd.adapters.terminal import print_json
+from meshd.adapters.terminal import print_json, print_line
+from meshd.cli.output import print_table
 from protocols.errors import InputError, MeshError
 from sim.cli.options import JsonOption
-from sim.cli.output import print_warnings, refuse, table_console
+from sim.cli.output import print_warnings, refuse
 from sim.report.run_folder import RunRecord, read_record
 from sim.report.units import format_number
 from sim.scenario.draws import SEEDS_CHANGE_NOTHING
@@ -22,25 +20,38 @@ from sim.sweep.comparison import Comparison, MetricCell, compare_groups, groups_
 from sim.sweep.folder import PLAN, run_folders
 from sim.sweep.summary import read_sweep, seed_warnings
 
-VERDICTS = {"higher": "yellow", "lower": "yellow", "differs": "yellow", "same": "green"}
+LEGEND = (
+    "Values are medians. Brackets show the 95 % bootstrap confidence interval of the difference",
+    "from the first column, paired by seed if both columns have the same seeds. (of 3) means that",
+    "only 3 runs measured the metric.",
+)
+"""Lines printed below the table if any column has more than one run."""
+
+Folders = Annotated[
+    list[Path],
+    typer.Argument(help="Result folders to compare: two or more runs, or at least one sweep."),
+]
+Everything = Annotated[
+    bool,
+    typer.Option("--all", help="Include internal counters and the counts of note events."),
+]
 
 
-def compare_(
-    folders: Annotated[list[Path], typer.Argument(help="Two or more folders of runs, or a sweep.")],
-    everything: Annotated[bool, typer.Option("--all", help="Include counters and notes.")] = False,
-    json: JsonOption = False,
-) -> None:
-    """Compare runs: medians, and the 95 % interval of each difference to the first column.
+def compare_(folders: Folders, everything: Everything = False, json: JsonOption = False) -> None:
+    """Compare the metrics of several runs or sweep settings.
 
-    A folder is a run, or holds runs of several seeds. Each setting of a sweep is a column. Exit 0,
-    whatever the result; 2: nothing to compare.
+    Each folder becomes a column, and may hold one run or runs with several seeds. A sweep gives one
+    column per setting. The table shows each metric's median and the 95 % confidence interval of its
+    difference from the first column.
+
+    Exit status: 0 whether or not the runs differ; 2 if there is nothing to compare.
 
     Example: meshsim compare runs/quickstart-heap-1 runs/quickstart-full-1
     """
     try:
         groups = groups_of(folders, _records_in)
         if len(groups) < 2:
-            message = "there is one group: name two folders, or a sweep of several settings"
+            message = "nothing to compare with: give two folders, or a sweep with several settings"
             raise InputError("nothing-to-compare", message)
         comparison = compare_groups(groups, everything)
     except MeshError as error:
@@ -53,7 +64,11 @@ def compare_(
 
 
 def _records_in(folder: Path) -> list[RunRecord]:
-    """Of a sweep those that its table has; else all below the folder, by seed."""
+    """Return the records of the runs in a folder.
+
+    For a sweep, these are the runs that count in its summary. For any other folder, they are all
+    runs below it, sorted by seed.
+    """
     if (folder / PLAN).is_file():
         sweep = read_sweep(folder)
         print_warnings(line for line in sweep.warnings if line != SEEDS_CHANGE_NOTHING)
@@ -62,42 +77,29 @@ def _records_in(folder: Path) -> list[RunRecord]:
 
 
 def _show(comparison: Comparison) -> None:
-    console = table_console()
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    table.add_column("metric")
-    for label in comparison.groups:
-        table.add_column(label, justify="right", overflow="fold")
+    rows: list[tuple[str, ...]] = []
     if len(set(comparison.scenarios)) > 1:
-        table.add_row(styled("scenario", "dim"), *comparison.scenarios)
-    table.add_row(styled("driver", "dim"), *comparison.drivers)
-    table.add_row(
-        styled("as expected", "dim"), *(f"{met} of {runs}" for met, runs in comparison.met)
-    )
+        rows.append(("scenario", *comparison.scenarios))
+    rows.append(("driver", *comparison.drivers))
+    rows.append(("as expected", *(f"{met} of {runs}" for met, runs in comparison.met)))
     for row in comparison.rows:
-        table.add_row(
-            styled(f"{row.metric} ") + styled(row.unit, "dim") if row.unit else row.metric,
-            *(_cell(cell, n) for cell, (_, n) in zip(row.cells, comparison.met, strict=True)),
-        )
-    console.print(table)
+        cells = (_cell(cell, n) for cell, (_, n) in zip(row.cells, comparison.met, strict=True))
+        rows.append((f"{row.metric} {row.unit}" if row.unit else row.metric, *cells))
+    print_table(("metric", *comparison.groups), rows, "")
     if any(runs > 1 for _, runs in comparison.met):
-        console.print(
-            "Medians; in brackets the 95 % interval of the difference to the first column "
-            "(bootstrap, in pairs of one seed if both sides have the same seeds). (of 3): only so "
-            "many runs measured the metric.",
-            style="dim",
-        )
+        print_line(*LEGEND)
 
 
-def _cell(cell: MetricCell, runs: int) -> Text:
+def _cell(cell: MetricCell, runs: int) -> str:
+    """Format a group's median, followed by how it differs from the first group."""
     if cell.value.median is None:
-        return styled("none", "dim")
-    text = styled(format_number(cell.value.median))
+        return "none"
+    text = format_number(cell.value.median)
     if cell.value.n < runs:
-        text += styled(f" (of {cell.value.n})", "dim")
+        text += f" (of {cell.value.n})"
     if cell.verdict == "" or cell.difference is None:
         return text
-    colour = VERDICTS.get(cell.verdict, "dim")
-    return text + styled(f"  {cell.verdict}", colour) + styled(_interval(cell.difference), "dim")
+    return f"{text}  {cell.verdict}{_interval(cell.difference)}"
 
 
 def _interval(difference: ConfidenceInterval) -> str:

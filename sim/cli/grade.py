@@ -1,4 +1,4 @@
-"""`meshsim grade`: the link policies and routing rules of a file beside the built-in ones."""
+"""`meshsim grade`: benchmarks a user's link policies and routing rules against built-in ones."""
 
 from __future__ import annotations
 
@@ -32,25 +32,56 @@ from sim.cli.options import JsonOption
 from sim.cli.output import refuse
 
 CITIES = "London,New York,Los Angeles,Sao Paulo,Lagos,Johannesburg,Delhi,Singapore,Tokyo,Sydney"
+"""Ground stations that exchange packets if `--stations` is not given."""
 
 LEGEND = (
-    "STRETCH: delay over light along the great circle, median / 95th percentile. Undelivered",
-    "packets count, and - says that they are too many. CHANGES of route a pair and hour. TURNS of",
-    "terminals a satellite and hour. STATE: sites read for a decision. PLAN, ROUTE: CPU time.",
+    "STRETCH: delay divided by the great-circle light time, median / 95th percentile. Undelivered",
+    "packets count as infinite, shown as -. CHANGES: route changes per pair and hour. TURNS: laser",
+    "acquisitions per satellite and hour. STATE: most sites whose links one decision read.",
+    "PLAN, ROUTE: CPU time to compute the contact plan, and to route one packet.",
 )
+"""Lines printed below the table to explain its columns."""
 
 Function = Annotated[
-    str, typer.Argument(metavar="FILE.py[:FUNCTION]", help="All its functions, or one.")
+    str,
+    typer.Argument(
+        metavar="FILE.py[:FUNCTION]",
+        help="Python file whose functions to grade. Append :FUNCTION to grade only one.",
+    ),
 ]
 Constellation = Annotated[
-    str | None, typer.Option("--constellation", help="A preset or a code [starlink-1].")
+    str | None,
+    typer.Option(
+        "--constellation",
+        help="Constellation preset (see `meshd constellations`) or constellation code. Default: "
+        "starlink-1, unless --catalog is given.",
+    ),
 ]
 Link = Annotated[
-    list[str] | None, typer.Option("--link", help="A link rule for all, as acquisition=15s.")
+    list[str] | None,
+    typer.Option(
+        "--link",
+        help="Link setting that applies to every graded policy, as KEY=VALUE, such as "
+        "acquisition=15s. Repeatable.",
+    ),
 ]
 Start = Annotated[
-    str | None, typer.Option("--from", help="TIME [the epoch of the shells or newest elements].")
+    str | None,
+    typer.Option(
+        "--from",
+        help="Start time, such as 2026-01-01T12:00Z. Default: the epoch of the preset, or the "
+        "newest epoch in the catalogue.",
+    ),
 ]
+Length = Annotated[str, typer.Option("--for", help="Time span to simulate, such as 90s or 1h.")]
+Every = Annotated[str, typer.Option(help="Interval at which each pair of stations sends a packet.")]
+Pairs = Annotated[
+    int,
+    typer.Option(
+        min=1, help="Maximum number of station pairs. If there are more, a random sample is used."
+    ),
+]
+Seed = Annotated[int, typer.Option(help="Random seed for sampling the station pairs.")]
 
 
 def grade(
@@ -60,26 +91,27 @@ def grade(
     stations: Stations = None,
     link: Link = None,
     start: Start = None,
-    duration: Annotated[str, typer.Option("--for", help="How long, as 90s or 1h.")] = "5m",
-    every: Annotated[str, typer.Option(help="Each pair sends a packet so often.")] = "15s",
-    pairs: Annotated[int, typer.Option(min=1, help="At most so many pairs of stations.")] = 45,
-    seed: Annotated[int, typer.Option(help="Draws the pairs, where there are more.")] = 1,
+    duration: Length = "5m",
+    every: Every = "15s",
+    pairs: Pairs = 45,
+    seed: Seed = 1,
     json: JsonOption = False,
 ) -> None:
-    """Compare your link policies and routing rules with the built-in ones, on the same packets.
+    """Benchmark your own link policies and routing rules.
 
-    A function of (sky, at) is a link policy, one of (view, here, destination) a routing rule.
-    Without --stations the packets go between ten cities.
+    Your functions and the built-in ones carry the same packets, and are compared by delivery,
+    stretch, hop count, route changes and CPU time. A function with the parameters (sky, at) is a
+    link policy, which chooses the inter-satellite links. A function with (view, here, destination)
+    is a routing rule. Without --stations, the packets travel between ten large cities.
 
     Example: meshsim grade mine.py --constellation iridium --for 1h
     """
     try:
         policies, rules = _functions(file)
         preset = constellation or (None if catalog else "starlink-1")
-        given = with_user_functions(rules_of(link or ()))
-        shared = [
-            rule for rule in link or () if "isl" in given or "step_ns" not in rules_of([rule])
-        ]
+        settings = link or []
+        given = with_user_functions(rules_of(settings))
+        shared = [rule for rule in settings if "isl" in given or "step_ns" not in rules_of([rule])]
         context = OfflineSource(preset, catalog, None, shared).open(
             split_places(stations or [CITIES])
         )
@@ -97,22 +129,32 @@ def grade(
         grades = _grades(exam, _policies(sky, context.policy, given, policies), rules)
     except MeshError as error:
         refuse(error)
+    _print_grades(grades, len(ends), every, format_time(at), json)
+
+
+def _print_grades(grades: list[Grade], pairs: int, every: str, start: str, json: bool) -> None:
     if json:
-        print_json({"from": format_time(at), "pairs": len(ends), "grades": [*map(asdict, grades)]})
+        print_json({"from": start, "pairs": pairs, "grades": [*map(asdict, grades)]})
     else:
         _show(grades)
-        asked = f"{len(ends)} pairs, every {every} from {format_time(at)}"
+        asked = f"{pairs} pairs, every {every} from {start}"
         print_status("", f"{grades[0].packets:,} packets each: {asked}.", *LEGEND)
 
 
 def _functions(text: str) -> tuple[list[UserFunction], list[UserFunction]]:
-    """The link policies and the routing rules of a file, by their parameters."""
+    """Return the link policies and the routing rules in `FILE.py` or `FILE.py:FUNCTION`.
+
+    A function's parameters decide which of the two it is.
+
+    Raises:
+        InputError: "bad-function" if the file is not Python or contains neither kind.
+    """
     file, name = split_function_name(text)
     if not file.endswith(".py"):
-        raise InputError("bad-function", f"{text} is no file of Python, as mine.py")
+        raise InputError("bad-function", f"{text} is not a Python file: the name must end in .py")
     found = functions_in(file, read_user_text(Path(file), SETTINGS_BYTES_MAX))
     if name and name not in found:
-        read_user_function(text).load()  # says which names there are
+        read_user_function(text).load()  # raises an error that lists the file's functions
     kinds: dict[tuple[int, str], list[UserFunction]] = {(2, "sky"): [], (3, "view"): []}
     for each, parameters in found.items():
         kind = len(parameters), "".join(parameters[:1])
@@ -129,16 +171,20 @@ def _functions(text: str) -> tuple[list[UserFunction], list[UserFunction]]:
 
 
 def _pairs(sites: list[int], most: int, seed: int) -> list[tuple[int, int]]:
+    """Return all pairs of the sites, or a random sample of `most` pairs if there are more."""
     pairs = list(combinations(dict.fromkeys(sites), 2))
     if not pairs:
-        raise InputError("usage", "give two stations or more, as --stations London,Sydney")
+        raise InputError("usage", "give at least two stations, such as --stations London,Sydney")
     return pairs if len(pairs) <= most else sorted(Random(seed).sample(pairs, most))
 
 
 def _policies(
     sky: Sky, default: LinkPolicy, given: dict[str, Any], own: list[UserFunction]
 ) -> list[LinkPolicy]:
-    """That of the sky first; the other built-in ones only beside a user's."""
+    """Return the link policies to grade, starting with the constellation's default policy.
+
+    The other built-in policies are included only if the user has supplied a policy in `own`.
+    """
     if not own:
         return [replace(default, routing=None)]
     rules = given | {"routing": None}
@@ -152,7 +198,10 @@ def _policies(
 
 
 def _grades(exam: Exam, policies: list[LinkPolicy], own: list[UserFunction]) -> list[Grade]:
-    """Every rule over the first policy, and the built-in rule over the others."""
+    """Grade every routing rule on the first policy, and the default rule on the other policies.
+
+    If the user has no routing rules (`own` is empty), only the default rule is graded.
+    """
     grades: list[Grade] = []
     for policy in policies:
         rules: list[str | UserFunction] = [*BUILT_IN_RULES, *own]

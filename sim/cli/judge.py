@@ -1,19 +1,16 @@
-"""`meshsim judge`: compares placement with an oracle and with the policies of other systems."""
+"""`meshsim judge`: compares shard placement with an oracle and with other systems' policies."""
 
 from __future__ import annotations
 
-import sys
 from typing import Annotated
 
 import typer
-from rich.table import Table
 
-from meshd.adapters.console import TextConsole
-from meshd.adapters.terminal import print_json, print_status
+from meshd.adapters.terminal import print_json, print_line, print_status
+from meshd.cli.output import print_table
 from sim.benchmarks.scoreboard import (
     FIRST_HELD_OUT_SEED,
     ORACLE,
-    OURS,
     POLICIES,
     PolicyRun,
     ScoreRow,
@@ -25,26 +22,53 @@ from sim.cli.options import JsonOption
 from sim.cli.output import EXIT_USAGE, fail
 from sim.sweep.bootstrap import ConfidenceInterval
 
+HEADINGS = (
+    "world",
+    "policy",
+    "over the oracle",
+    "p99 over its",
+    "late",
+    "messages a shard",
+    "mean",
+    "battery",
+)
+"""Column headings of the table of results."""
+
+Seeds = Annotated[int, typer.Option(min=1, help="Number of random seeds to run per workload.")]
+FirstSeed = Annotated[
+    int, typer.Option("--from", min=0, help="First seed; the others follow consecutively.")
+]
+Workloads = Annotated[
+    str,
+    typer.Option(
+        "--worlds", help="Comma-separated workloads to run, such as '80%,bursty'. Default: all."
+    ),
+]
+Policies = Annotated[
+    str,
+    typer.Option(
+        "--policies",
+        help="Comma-separated placement policies to compare, such as 'meshd,random'. The oracle "
+        "always runs. Default: all.",
+    ),
+]
+Jobs = Annotated[int, typer.Option(min=1, max=64, help="Number of worker processes.")]
+
 
 def judge(
-    seeds: Annotated[int, typer.Option(min=1, help="Number of seeds.")] = 3,
-    first: Annotated[
-        int, typer.Option("--from", min=0, help="The first seed.")
-    ] = FIRST_HELD_OUT_SEED,
-    worlds: Annotated[
-        str, typer.Option("--worlds", help="Only these workloads, as '80%,bursty'.")
-    ] = "",
-    policies: Annotated[
-        str, typer.Option("--policies", help="Only these policies, as 'meshd,random'.")
-    ] = "",
-    jobs: Annotated[int, typer.Option(min=1, max=64, help="Processes.")] = 2,
+    seeds: Seeds = 3,
+    first: FirstSeed = FIRST_HELD_OUT_SEED,
+    worlds: Workloads = "",
+    policies: Policies = "",
+    jobs: Jobs = 2,
     json: JsonOption = False,
 ) -> None:
-    """Place the same jobs on 528 satellites by every policy, and compare their completion times.
+    """Benchmark job placement against an oracle and other policies.
 
-    `meshd` is the code that daemons run. The oracle knows the state of all satellites and the run
-    time of every shard, and places each shard where it ends first. Seeds below 100 were used to
-    tune placement.
+    Every policy places the same jobs on 528 satellites, and their completion times are compared.
+    The policy `meshd` is the code that daemons run. The oracle knows the state of every satellite
+    and the run time of every shard, and places each shard where it will finish first. Seeds below
+    100 were used to tune meshd's placement, so use higher ones for a fair comparison.
 
     Example: meshsim judge --seeds 3 --worlds 80%
     """
@@ -65,6 +89,10 @@ def judge(
 
 
 def _select(text: str, known: list[str], what: str) -> list[str]:
+    """Return the `known` names that a comma-separated list selects, or all if it is empty.
+
+    An unknown name ends the command with a usage error, which calls the name a `what`.
+    """
     names = [name.strip() for name in text.split(",") if name.strip()]
     for name in names:
         if name not in known:
@@ -73,39 +101,30 @@ def _select(text: str, known: list[str], what: str) -> list[str]:
 
 
 def _show(rows: list[ScoreRow], seeds: int) -> None:
-    console = TextConsole(width=None if sys.stdout.isatty() else 120)
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    for heading in ("world", "policy"):
-        table.add_column(heading)
-    for heading in (
-        "over the oracle",
-        "p99 over its",
-        "late",
-        "messages a shard",
-        "mean",
-        "battery",
-    ):
-        table.add_column(heading, justify="right")
+    table = []
     world = ""
     for row in rows:
-        style = "bold" if row.policy == OURS else ""
-        table.add_row(
-            "" if row.world == world else row.world,
-            row.policy,
-            _percent(row.over_oracle),
-            _percent(row.p99_over_oracle),
-            f"{row.missed:.2f} %",
-            f"{row.messages:.1f}",
-            f"{row.mean_s:.2f} s",
-            f"{row.battery:.1f} %" if row.battery else "",
-            style=style,
+        table.append(
+            (
+                "" if row.world == world else row.world,
+                row.policy,
+                _percent(row.over_oracle),
+                _percent(row.p99_over_oracle),
+                f"{row.missed:.2f} %",
+                f"{row.messages:.1f}",
+                f"{row.mean_s:.2f} s",
+                f"{row.battery:.1f} %" if row.battery else "",
+            )
         )
         world = row.world
-    console.print(table)
-    console.print(
-        f"Mean completion time of jobs. Medians over {seeds} seeds, in brackets the 95 % interval "
-        "of pairs with the same seed. Battery: share of the energy for work.",
-        style="dim",
+    print_table(HEADINGS, table, "")
+    print_line(
+        "The percentages show how far the mean and p99 job completion times exceed the oracle's.",
+        f"Values are medians over {seeds} seeds, with the 95 % confidence interval (paired by "
+        "seed) in",
+        "brackets. late: jobs that missed their deadline. battery: share of the energy for work "
+        "that",
+        "came from batteries.",
     )
 
 

@@ -1,4 +1,4 @@
-"""Options that several commands share."""
+"""Arguments and options that several `meshsim` commands share."""
 
 from __future__ import annotations
 
@@ -9,20 +9,26 @@ import typer
 from sim.experiment import DriverName
 
 ScenarioArgument: TypeAlias = Annotated[
-    str, typer.Argument(help="A TOML or Python file, or the name of a bundled scenario.")
+    str,
+    typer.Argument(
+        help="Scenario to run: a TOML or Python file, or a bundled scenario from `meshsim list`."
+    ),
 ]
 DriverOption: TypeAlias = Annotated[
     DriverName,
     typer.Option(
-        help="heap: pure nodes, modelled links; full: whole daemons in simulated time; "
-        "real: daemons on loopback."
+        help="How to run the nodes. heap: discrete-event simulation with modelled links; full: "
+        "complete daemons in simulated time; real: daemons on loopback in real time."
     ),
 ]
 AnyDriverOption: TypeAlias = Annotated[
     Literal["heap", "full", "real", "all"],
     typer.Option(
-        help="heap: pure nodes, modelled links; full: whole daemons in simulated time; "
-        "real: daemons on loopback; all: all three, compared."
+        help="How to run the nodes. heap: discrete-event simulation with modelled links; full: "
+        "complete daemons in simulated time; real: daemons on loopback in real time; all: run all "
+        "three and compare the results."
     ),
 ]
-JsonOption: TypeAlias = Annotated[bool, typer.Option("--json", help="Print a JSON object.")]
+JsonOption: TypeAlias = Annotated[
+    bool, typer.Option("--json", help="Print the result as JSON on stdout.")
+]

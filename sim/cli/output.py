@@ -1,4 +1,4 @@
-"""Exit codes of meshsim, and the line that reports an error."""
+"""Exit statuses of `meshsim`, and the functions that print its errors, warnings and verdicts."""
 
 from __future__ import annotations
 
@@ -7,25 +7,32 @@ from typing import NoReturn
 
 import typer
 
-from meshd.adapters.console import TextConsole
+from meshd.adapters.console import TextConsole, styled
 from meshd.adapters.terminal import print_status
 from protocols.errors import MeshError
 from sim.sweep.signals import Terminated
 
 EXIT_UNMET = 1
-EXIT_USAGE = 2
-EXIT_INTERRUPTED = 130
+"""Exit status when a command ran, but an expectation, invariant or check failed."""
 
-_UNBOUNDED_COLUMNS = 100_000
+EXIT_USAGE = 2
+"""Exit status when a command could not run, for example because its input is invalid."""
+
+EXIT_INTERRUPTED = 130
+"""Exit status after Ctrl-C: 128 plus the number of SIGINT, as shells report it."""
 
 
 def fail(message: str, code: int) -> NoReturn:
+    """Print an error message on stderr and exit with the status `code`."""
     print_status(f"meshsim: {message}")
     raise typer.Exit(code)
 
 
 def interrupted(error: KeyboardInterrupt, hint: str = "") -> NoReturn:
-    """Exit as a shell reports a signal: 130 after Ctrl-C, 143 after SIGTERM."""
+    """Report an interruption and exit with 128 plus the signal's number, as a shell does.
+
+    The status is 130 after Ctrl-C and 143 after SIGTERM. `hint` is appended to the message.
+    """
     if isinstance(error, Terminated):
         fail(f"ended by {error}{hint}", 128 + error.number)
     fail(f"interrupted{hint}", EXIT_INTERRUPTED)
@@ -35,13 +42,12 @@ def print_warnings(lines: Iterable[str]) -> None:
     print_status(*(f"meshsim: warning: {line}" for line in lines))
 
 
-def table_console() -> TextConsole:
-    """For stdout. A file or a pipe has no width, so nothing is cut or folded there."""
-    console = TextConsole()
-    if not console.is_terminal:
-        console.width = _UNBOUNDED_COLUMNS
-    return console
+def print_verdict(verdict: str, detail: str = "", *, good: bool) -> None:
+    """Print a verdict and its detail on stdout. A terminal shows the verdict in green or red."""
+    line = styled(verdict, "green" if good else "red", f"  {detail}" if detail else "")
+    TextConsole().print(line, soft_wrap=True)
 
 
 def refuse(error: MeshError) -> NoReturn:
+    """Print an error's message and code on stderr, and exit with status 2."""
     fail(f"{error.message} [{error.code}]", EXIT_USAGE)

@@ -1,4 +1,8 @@
-"""`meshsim figure`, `reproduce` and `field`: figures for a paper, and meshd beside other tools."""
+"""The commands that support writing a paper.
+
+`meshsim figure` draws publication figures, `meshsim reproduce` recomputes the figures of a
+published paper, and `meshsim field` compares meshd with other simulators.
+"""
 
 from __future__ import annotations
 
@@ -16,25 +20,59 @@ from sim.cli.options import JsonOption
 from sim.cli.output import EXIT_UNMET, fail, refuse
 from sim.cli.studies import NoOut, Out, format_value, studying
 
+Folders = Annotated[list[Path], typer.Argument(help="Result folders of runs, sweeps or studies.")]
+FigureFiles = Annotated[
+    list[Path], typer.Option(help="File to write the figure to: .pdf, .svg or .png. Repeatable.")
+]
+CdfColumn = Annotated[
+    str | None,
+    typer.Option(
+        help="Plot the CDF of this table column or sampled metric. Default: latency_ms, unless "
+        "--metric is given."
+    ),
+]
+Metric = Annotated[
+    str | None,
+    typer.Option(
+        help="Plot the median of this metric over the seeds, against a key that the sweep varied "
+        "with --set."
+    ),
+]
+By = Annotated[
+    str | None,
+    typer.Option(
+        help="Column whose values each get their own CDF (default: one curve per setting). With "
+        "--metric, the swept key for the x axis (default: the first key)."
+    ),
+]
+After = Annotated[
+    float,
+    typer.Option(help="Warm-up time to exclude from a CDF, in seconds from the start of each run."),
+]
+Width = Annotated[
+    float,
+    typer.Option(
+        min=1.5,
+        max=20,
+        help="Width of the figure in inches. The default fits one column; 7 spans a two-column "
+        "page.",
+    ),
+]
+
 
 def figure(
-    folders: Annotated[list[Path], typer.Argument(help="Folders of runs, sweeps or studies.")],
-    out: Annotated[list[Path], typer.Option(help="A .pdf, .svg or .png file; repeatable.")],
-    cdf: Annotated[
-        str | None, typer.Option(help="Draw the distribution of this column [latency_ms].")
-    ] = None,
-    metric: Annotated[
-        str | None, typer.Option(help="Draw this metric against a key that a sweep has set.")
-    ] = None,
-    by: Annotated[
-        str | None, typer.Option(help="The column that parts the curves, or the key of the x axis.")
-    ] = None,
-    after: Annotated[float, typer.Option(help="--cdf: leave out the seconds before.")] = 0.0,
-    width: Annotated[
-        float, typer.Option(min=1.5, max=20, help="In inches; a page has 7.")
-    ] = results.COLUMN_IN,
+    folders: Folders,
+    out: FigureFiles,
+    cdf: CdfColumn = None,
+    metric: Metric = None,
+    by: By = None,
+    after: After = 0.0,
+    width: Width = results.COLUMN_IN,
 ) -> None:
-    """Draw a figure for a paper: one column wide, with 95 percent intervals and embedded fonts.
+    """Draw a publication-ready figure from saved results.
+
+    The figure is either a CDF (--cdf, the default) or a metric plotted against a swept key
+    (--metric). It is one column wide, shows 95 % confidence intervals, and embeds its fonts.
 
     Example: meshsim figure runs/outage-heap-sweep --cdf latency_ms --out latency.pdf
 
@@ -60,15 +98,26 @@ def figure(
 
 def reproduce(
     context: typer.Context,
-    paper: Annotated[Literal["hypatia-2020"], typer.Argument(help="Kassing et al., IMC 2020.")],
+    paper: Annotated[
+        Literal["hypatia-2020"],
+        typer.Argument(
+            help="Paper to reproduce. hypatia-2020 is the Hypatia paper (Kassing et al., IMC 2020)."
+        ),
+    ],
     honest: Annotated[
         bool,
-        typer.Option("--honest", help="Ground links need the elevation that the paper states."),
+        typer.Option(
+            "--honest",
+            help="Enforce the minimum elevation that the paper states for ground links, instead "
+            "of Hypatia's own rule, which admits lower satellites.",
+        ),
     ] = False,
     out: Out = None,
     json: JsonOption = False,
 ) -> None:
-    """Make the figures of a published paper anew, and name those that are left out.
+    """Reproduce the figures of a published paper.
+
+    The command also lists the figures that it does not reproduce, and why.
 
     Example: meshsim reproduce hypatia-2020 --out hypatia
     """
@@ -91,7 +140,7 @@ def _show_paper(summary: dict[str, Any]) -> None:
     print_table(("FIGURE", "MEDIAN OF ALL PAIRS", *map(str.upper, medians)), rows, "")
     print_line("")
     paris = {
-        f"Paris to Moscow, {way.lower()}": ends for way, ends in summary["paris_moscow"].items()
+        f"Paris to Moscow, {route.lower()}": ends for route, ends in summary["paris_moscow"].items()
     }
     ranges = {**summary["rtt"], **paris}
     print_fields(
@@ -108,16 +157,29 @@ def field(
     context: typer.Context,
     python: Annotated[
         list[str] | None,
-        typer.Option(help="Where another is installed: dsns=venv/bin/python; repeatable [here]."),
+        typer.Option(
+            help="Python interpreter in which a simulator is installed, as NAME=PATH, such as "
+            "dsns=venv/bin/python. Repeatable. Default: the interpreter that runs meshsim."
+        ),
     ] = None,
-    instants: Annotated[int, typer.Option(min=1, max=100, help="How many each answers.")] = 3,
+    instants: Annotated[
+        int,
+        typer.Option(
+            min=1,
+            max=100,
+            help="Number of time steps, one second apart, that each simulator computes.",
+        ),
+    ] = 3,
     out: Out = None,
     no_out: NoOut = False,
     json: JsonOption = False,
 ) -> None:
-    """Put one question to Hypatia, LEOPath, dsns and meshd, and compare times and answers.
+    """Compare speed and results with Hypatia, LEOPath and dsns.
 
-    Exit 0: all that are installed have answered; 1: one has failed.
+    Each simulator, and meshd, computes the shortest paths between all pairs of Hypatia's 100 cities
+    over its Starlink shell. Simulators that are not installed are listed and skipped.
+
+    Exit status: 0 if every installed simulator answered; 1 if one of them failed.
 
     Example: meshsim field --python hypatia=peers/bin/python --python dsns=peers/bin/python
     """
@@ -147,6 +209,6 @@ def _show_field(summary: dict[str, Any]) -> None:
     ]
     print_line(summary["question"], "")
     head = ("SIMULATOR", "START", "AN INSTANT", "RATIO", "SAME AS MESHD", "MEAN ROUND TRIP")
-    print_table(head, rows, "none has answered")
+    print_table(head, rows, "no simulator returned a result")
     print_line("", *(f"{row['simulator']} {row['remark']}." for row in answers))
     print_status(*(f"{name}: {why}" for name, why in summary["missing"].items()))

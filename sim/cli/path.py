@@ -1,4 +1,4 @@
-"""`meshsim path` and `readback`: a path as a trace for emulators, and how true its replay is."""
+"""`meshsim path` exports a path as a trace for emulators; `readback` checks its accuracy."""
 
 from __future__ import annotations
 
@@ -27,14 +27,35 @@ from sim.cli.studies import (
 )
 from sim.report.study_folder import Findings, read_study
 
-End = Annotated[str, typer.Argument(help="A city, a satellite or 67.88,21.07.")]
-Step = Annotated[str, typer.Option(help="Between two rows of the trace.")]
-Rate = Annotated[str, typer.Option(help="The most that an end sends under a clear sky.")]
-Loss = Annotated[float, typer.Option(min=0, max=0.99, help="The share of packets lost each way.")]
-Switch = Annotated[str, typer.Option(help="All is lost for so long when an end changes satellite.")]
-Queue = Annotated[int, typer.Option(min=1, help="Packets that may wait at an end.")]
+End = Annotated[
+    str,
+    typer.Argument(
+        help="Endpoint of the path: a city, a satellite, or LAT,LON in degrees, such as "
+        "67.88,21.07."
+    ),
+]
+Step = Annotated[str, typer.Option(help="Time step between rows of the trace.")]
+Rate = Annotated[
+    str, typer.Option(help="Maximum data rate of each endpoint, before any rain fade.")
+]
+Loss = Annotated[
+    float,
+    typer.Option(min=0, max=0.99, help="Fraction of packets lost in each direction: 0.01 is 1 %."),
+]
+Switch = Annotated[
+    str,
+    typer.Option(
+        help="Duration of the outage, in which all packets are lost, each time an endpoint "
+        "switches to another satellite."
+    ),
+]
+Queue = Annotated[int, typer.Option(min=1, help="Queue size at each endpoint, in packets.")]
 Formats = Annotated[
-    list[str] | None, typer.Option("--format", help="netem, mahimahi or ns3; repeatable [all].")
+    list[str] | None,
+    typer.Option(
+        "--format",
+        help="Emulator to write files for: netem, mahimahi or ns3. Repeatable. Default: all three.",
+    ),
 ]
 
 
@@ -59,7 +80,11 @@ def path(
     out: Out = None,
     json: JsonOption = False,
 ) -> None:
-    """Write the path between two ends as a trace, with files for netem, Mahimahi and ns-3.
+    """Export a path as a trace for netem, Mahimahi and ns-3.
+
+    The trace gives the delay, rate and loss between two endpoints at each time step. The output
+    folder also contains files that replay it in each emulator, so that real software can run over
+    the path.
 
     Example: meshsim path London Sydney --constellation starlink-1 --out london
 
@@ -104,21 +129,31 @@ def _show_path(summary: dict[str, Any]) -> None:
 # --- meshsim readback -----------------------------------------------------------------------------
 
 CORRELATION_MIN = 0.96
+"""Correlation of round-trip times that a replay must exceed to pass `meshsim readback`."""
 
 
 def readback(
     context: typer.Context,
-    folder: Annotated[Path, typer.Argument(help="Folder of `meshsim path`.")],
+    folder: Annotated[Path, typer.Argument(help="Folder written by `meshsim path`.")],
     pings: Annotated[
-        Path | None, typer.Option(help="Hold the trace against this output of ping -D instead.")
+        Path | None,
+        typer.Option(
+            help="File with the output of `ping -D` from an emulator. The trace is then compared "
+            "with these pings instead of simulated ones."
+        ),
     ] = None,
     out: Out = None,
     no_out: NoOut = False,
     json: JsonOption = False,
 ) -> None:
-    """Ping between nodes over a trace, and over the sky that it came from, and compare.
+    """Check how accurately a path trace reproduces round-trip times.
 
-    Exit 0: away from jumps of the delay they correlate above 0.96, or do not vary; else 1.
+    The command simulates pings twice, over the exported trace and over the constellation it came
+    from, and compares the round-trip times. Pings close to a jump in the delay are reported
+    separately.
+
+    Exit status: 0 if the remaining round-trip times correlate above 0.96, or are constant;
+    otherwise 1.
 
     Example: meshsim readback london
 
@@ -132,6 +167,7 @@ def readback(
 
 
 def _read_back(folder: Path, pings: Path | None) -> Findings:
+    """Compare the trace in `folder` with simulated pings, or with the `ping -D` log `pings`."""
     from sim.research.measurements import read_measurements
     from sim.research.path_trace import TRACE_FILE, read_trace
     from sim.research.readback import against_pings, read_back

@@ -1,4 +1,4 @@
-"""`meshsim plot`: draws the report of a run or sweep again, or writes a single plot to a file."""
+"""`meshsim plot`: regenerates the report of a run or sweep, or writes one plot to a file."""
 
 from __future__ import annotations
 
@@ -17,18 +17,30 @@ from sim.sweep.summary import read_sweep, require_runs
 
 
 def plot(
-    folder: Annotated[Path, typer.Argument(help="Folder of `meshsim run` or `meshsim sweep`.")],
+    folder: Annotated[
+        Path, typer.Argument(help="Folder written by `meshsim run` or `meshsim sweep`.")
+    ],
     figure: Annotated[
-        str, typer.Option(help="A single plot: latency, map...; of a sweep, a metric.")
+        str,
+        typer.Option(
+            help="Export only this plot, such as latency or map; for a sweep, give a metric's "
+            "name. Default: write the whole report."
+        ),
     ] = "",
     out: Annotated[
         Path | None,
-        typer.Option(help="File to write: .html for the report; .svg, .png or .pdf for a plot."),
+        typer.Option(
+            help="File to write: .html for the report; .svg, .png or .pdf for a plot. Default: "
+            "report.html in the folder, or FIGURE.svg in the current directory."
+        ),
     ] = None,
 ) -> None:
-    """Draw a run or sweep again from its folder. Exit 0: drawn; 2: the folder has no results.
+    """Regenerate a run's or sweep's report, or export one plot.
 
-    A sweep also gets its table and summary anew, of all runs that lie in its folder by now.
+    When a sweep's report is regenerated in place, sweep.csv and summary.json are also rebuilt from
+    all runs that are now in its folder.
+
+    Exit status: 0 on success; 2 if the folder has no results.
 
     Example: meshsim plot runs/quickstart-heap-1 --figure latency --out latency.png
     """
@@ -43,7 +55,7 @@ def plot(
 
 def _draw(folder: Path, figure: str, out: Path | None) -> Path:
     """Write the report or a figure, and return its path."""
-    # matplotlib takes a second to import: not before it is needed.
+    # matplotlib takes a second to import, so other commands should not pay for it.
     from sim.report.plotting import save_plot
     from sim.report.run_report import plot_named, report_of, run_plots
     from sim.sweep.report import sweep_plots, sweep_report_of

@@ -1,15 +1,15 @@
-"""The progress of a run, with the time that is left.
+"""Shows the progress of a simulation run, with an estimate of the time remaining.
 
-Simulated time is a poor measure of it: the first instant, in which all nodes start, may take longer
-than the next minute. So `WorkModel` guesses the work up to each instant, and the guess is scaled by
-how long the work so far has taken.
+Simulated time is a poor measure of progress: the first instant, in which all nodes start, may take
+longer to compute than the following minute. `WorkModel` therefore estimates the CPU time needed to
+reach each instant, and scales that estimate by how long the work so far has really taken.
 """
 
 from __future__ import annotations
 
 import threading
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from math import sqrt
 from typing import NamedTuple
@@ -25,15 +25,19 @@ from sim.scenario.topology import Topology, roster_of
 
 
 class Costs(NamedTuple):
-    """Seconds of one processor. Only their ratios matter once a run is under way."""
+    """Estimated CPU seconds for each kind of simulation work.
+
+    Once a run is under way, only the ratios between the costs matter.
+    """
 
     start: float
-    """Of a node with its links."""
+    """CPU seconds to start one node and its links."""
     idle: float
-    """Of a node for a simulated second."""
+    """CPU seconds to simulate one idle node for one second."""
     hop: float
+    """CPU seconds to forward one packet over one hop."""
     news: float
-    """For one node to learn of another, or of what its neighbours say of a failure."""
+    """CPU seconds for one node to process one gossip item, such as a new node or a failure."""
 
 
 COSTS = {
@@ -42,18 +46,26 @@ COSTS = {
     "paths": Costs(5e-3, 25e-6, 120e-6, 600e-6),
     "planned": Costs(2e-3, 5e-6, 20e-6, 0.0),
 }
+"""Cost estimates for each simulation mode.
+
+"planned" is the mode `paths` when every node knows all others from the start and nothing can fail.
+"""
 
 NEWS_OF_A_FAULT = 6
+"""Estimated number of gossip items that each node processes for one injected fault."""
+
 START_NS = SECOND // 5
+"""Simulated time that links take to come up at the start of a run."""
+
 NEWS_NS = 4 * SECOND
-"""How long links take to come up, and news to spread."""
+"""Simulated time that a gossip item takes to reach all nodes."""
 
 TRUSTED_SHARE = 0.1
-"""The guess weighs as much as the measurement when this share of the work is done."""
+"""Fraction of a run's work after which measured speed weighs as much as the prior estimate."""
 
 
 class WorkModel:
-    """Guesses the seconds of processor time that a run under the heap driver takes."""
+    """An estimate of the CPU time that a run needs under the heap driver, over simulated time."""
 
     def __init__(self, scenario: Scenario, topology: Topology, mode: Mode) -> None:
         nodes = len(topology.names)
@@ -69,7 +81,7 @@ class WorkModel:
             (start, scenario.duration_ns, nodes * costs.idle * scenario.duration_ns / SECOND),
             (start, NEWS_NS, 0 if has_roster else nodes * nodes * costs.news / 5),
         ]
-        """Each with its begin, its length and its work."""
+        """The pieces of work, each as (start instant, simulated duration, CPU seconds)."""
         for flow in scenario.packets:
             work = flow.count * (1 + flow.ping) * hops * costs.hop
             length = round(flow.count / flow.rate_hz * SECOND)
@@ -80,7 +92,7 @@ class WorkModel:
                 self._tasks.append((start + parse_duration(action.at), NEWS_NS, work))
 
     def until(self, at: Instant) -> float:
-        """The work up to an instant."""
+        """Return the estimated CPU seconds needed to simulate from the start up to `at`."""
         at = min(at, self._end)
         return sum(
             work * min(1.0, max(0, at - begin) / max(1, length))
@@ -88,7 +100,11 @@ class WorkModel:
         )
 
     def seconds_left(self, at: Instant, spent_s: float) -> float:
-        """By the guess at first, and more and more by the time that was spent."""
+        """Estimate the wall time that remains, given that reaching `at` took `spent_s` seconds.
+
+        Early in a run the result follows the model. It relies more on the measured speed as the run
+        advances.
+        """
         done = self.until(at)
         total = self.until(self._end)
         prior = TRUSTED_SHARE * total + self.until(self._start + START_NS)
@@ -97,29 +113,48 @@ class WorkModel:
 
 @contextmanager
 def run_progress(scenario: Scenario, topology: Topology, mode: Mode) -> Iterator[TimeCallback]:
-    """Shows, from a thread, how far a run is. Yields the function that takes simulated time."""
+    """Show a run's progress and remaining time on stderr while the block runs.
+
+    Yields the callback to which the driver reports the current simulated time.
+    """
     model = WorkModel(scenario, topology, mode)
     start = scenario.start
     began = time.monotonic()
-    ended = threading.Event()
     now = start
 
     def advance(at: Instant) -> None:
         nonlocal now
         now = at
 
+    def describe() -> str:
+        spent_s = time.monotonic() - began
+        left = format_duration(max(1, round(model.seconds_left(now, spent_s))))
+        done = f"{(now - start) // SECOND} of {scenario.duration_ns / SECOND:.0f} s"
+        return f"simulating ({mode}) ... {done} in {spent_s:.0f} s, about {left} left"
+
+    with showing_progress(describe):
+        yield advance
+
+
+@contextmanager
+def showing_progress(describe: Callable[[], str]) -> Iterator[None]:
+    """Keep a progress line on stderr up to date while the block runs.
+
+    Args:
+        describe: Returns the current text of the line. A background thread calls it several times
+            a second, so the line also advances while the main thread is busy or waiting.
+    """
+    ended = threading.Event()
+
     def tick() -> None:
         with suppress(OSError), ProgressLine() as line:
             while not ended.wait(REDRAW_S):
-                spent_s = time.monotonic() - began
-                left = format_duration(max(1, round(model.seconds_left(now, spent_s))))
-                done = f"{(now - start) // SECOND} of {scenario.duration_ns / SECOND:.0f} s"
-                line.show(f"simulating ({mode}) ... {done} in {spent_s:.0f} s, about {left} left")
+                line.show(describe())
 
     ticker = threading.Thread(target=tick, daemon=True)
     ticker.start()
     try:
-        yield advance
+        yield
     finally:
         ended.set()
         ticker.join()

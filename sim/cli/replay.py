@@ -1,4 +1,4 @@
-"""`meshsim replay`: whether a recorded daemon has the same effects again."""
+"""`meshsim replay`: checks that a daemon's recorded events still produce the recorded effects."""
 
 from __future__ import annotations
 
@@ -19,18 +19,28 @@ from sim.cli.output import EXIT_UNMET, EXIT_USAGE, fail
 from sim.replay import ReplayResult, replay_recording
 
 RecordingsArgument = Annotated[
-    list[Path], typer.Argument(help="Recordings of `meshd up --record`.")
+    list[Path], typer.Argument(help="Recording files written by `meshd up --record`.")
 ]
-Json = Annotated[bool, typer.Option("--json", help="Print a JSON object for each file.")]
+Json = Annotated[
+    bool, typer.Option("--json", help="Print one JSON object per recording on stdout.")
+]
 Routing = Annotated[
-    str | None, typer.Option(help="The daemon's own routing rule, as mine.py:avoid_poles.")
+    str | None,
+    typer.Option(
+        help="Custom routing rule that the recorded daemon used, such as mine.py:avoid_poles. "
+        "Recordings do not contain its code."
+    ),
 ]
 
 
 def replay(files: RecordingsArgument, routing: Routing = None, json: Json = False) -> None:
-    """Replay recordings of daemons. Exit 0: the same effects; 1: a difference; 2: unreadable.
+    """Replay daemon recordings and check for identical behaviour.
 
-    A difference in a recording of an earlier release is shown, with exit 0.
+    The recorded input events are fed to a new node, and its outputs (effects) are compared with the
+    recorded ones.
+
+    Exit status: 0 if the effects are the same; 1 if they differ; 2 if a file is unreadable. A
+    difference in a recording from an earlier release is shown, but the status stays 0.
 
     Example: meshsim replay flight.rec
     """
@@ -54,6 +64,7 @@ def replay(files: RecordingsArgument, routing: Routing = None, json: Json = Fals
 
 
 def _is_older(result: ReplayResult) -> bool:
+    """Return whether the recording was made with an earlier revision of the node's logic."""
     return result.header.revision < REVISION
 
 
@@ -95,7 +106,7 @@ def _as_text(path: Path, result: ReplayResult, rate: float) -> tuple[str, ...]:
         f"  replayed  {difference.replayed}",
         f"  recorded by meshd {header.meshd} on Python {header.python}",
         *(
-            ["  the rules of nodes have changed since that release: this need be no fault"]
+            ["  node behaviour has changed since that release, so this may not be a bug"]
             * _is_older(result)
         ),
     )

@@ -1,4 +1,4 @@
-"""`meshsim run`: one scenario under one driver, or under all three side by side."""
+"""`meshsim run`: runs one scenario under one driver, or under all three for comparison."""
 
 from __future__ import annotations
 
@@ -11,10 +11,9 @@ from typing import Annotated, Any, get_args
 
 import msgspec
 import typer
-from rich.table import Table
 
-from meshd.adapters.console import styled
-from meshd.adapters.terminal import print_json, print_status, working
+from meshd.adapters.terminal import print_json, print_line, print_status, working
+from meshd.cli.output import print_fields, print_table
 from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND
 from sim.cli.options import AnyDriverOption, JsonOption, ScenarioArgument
@@ -23,9 +22,9 @@ from sim.cli.output import (
     EXIT_USAGE,
     fail,
     interrupted,
+    print_verdict,
     print_warnings,
     refuse,
-    table_console,
 )
 from sim.cli.progress import run_progress
 from sim.experiment import (
@@ -73,23 +72,55 @@ from sim.scenario.topology import Topology
 from sim.sweep.signals import interruptible, undisturbed
 
 DRIVERS: tuple[DriverName, ...] = get_args(DriverName)
+"""The drivers that `--driver all` runs, in order. The others are compared with the first."""
+
+Seed = Annotated[
+    int,
+    typer.Option(
+        help="Random seed. In simulated time, the same seed gives the same trace, byte for byte."
+    ),
+]
+Changes = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--set",
+        help="Override a scenario value with KEY=VALUE, such as link.loss=0.01. Repeatable.",
+    ),
+]
+Out = Annotated[
+    Path | None,
+    typer.Option(
+        help="Folder to write the results to. Default: runs/SCENARIO-DRIVER-SEED, followed by any "
+        "overrides."
+    ),
+]
+NoOut = Annotated[bool, typer.Option("--no-out", help="Print the results without writing files.")]
+Processes = Annotated[
+    int, typer.Option(help="Number of processes that host the daemons under --driver real.")
+]
+Speed = Annotated[
+    float,
+    typer.Option(
+        help="Seconds of scenario time per second of wall time under --driver real; at most 10."
+    ),
+]
 
 
 def run(
     scenario: ScenarioArgument,
     driver: AnyDriverOption = "heap",
-    seed: Annotated[int, typer.Option(help="One seed, one trace, byte for byte.")] = 1,
-    changes: Annotated[
-        list[str] | None,
-        typer.Option("--set", help="Change a value of the scenario: link.loss=0.01. Repeatable."),
-    ] = None,
-    out: Annotated[Path | None, typer.Option(help="Folder for results. Default: in runs/.")] = None,
-    no_out: Annotated[bool, typer.Option("--no-out", help="Write no files.")] = False,
-    processes: Annotated[int, typer.Option(help="Processes for the daemons of `real`.")] = 2,
-    speed: Annotated[float, typer.Option(help="Speed of mission time (`real`); at most 10.")] = 1.0,
+    seed: Seed = 1,
+    changes: Changes = None,
+    out: Out = None,
+    no_out: NoOut = False,
+    processes: Processes = 2,
+    speed: Speed = 1.0,
     json: JsonOption = False,
 ) -> None:
-    """Run a scenario. Exit 0: as expected; 1: not as expected; 2: it cannot run; 130: interrupted.
+    """Run one scenario and check its expectations.
+
+    Exit status: 0 if all expectations are met; 1 if not; 2 if the scenario cannot run; 130 if
+    interrupted.
 
     Example: meshsim run quickstart --driver full --seed 7
     """
@@ -100,7 +131,7 @@ def run(
         place = out or default_folder(document.scenario.name, overrides, driver, seed)
         folders = {} if no_out else _folders(document.scenario.name, overrides, drivers, seed, out)
         options = RealTimeOptions(processes, speed)
-        with nullcontext() if "real" in drivers else interruptible():  # its processes clean up
+        with nullcontext() if "real" in drivers else interruptible():  # `real` cleans up by itself
             runs = [
                 _run_driver(document, overrides, each, seed, options, folders.get(each))
                 for each in drivers
@@ -121,26 +152,37 @@ def run(
         _show_run(document.scenario, *runs[0], json)
     for folder in folders.values():
         print_status(f"report: {folder / REPORT_FILE}")
-    for doubt in filter(None, map(lateness_warning, results)):
-        fail(f"{doubt} [fell-behind]", EXIT_USAGE)
+    _exit_unless_met(results, parities)
+
+
+def _exit_unless_met(results: Sequence[RunResult], parities: Sequence[ParityResult]) -> None:
+    """Exit with an error if a run lagged real time, missed an expectation or broke parity."""
+    for warning in filter(None, map(lateness_warning, results)):
+        fail(f"{warning} [fell-behind]", EXIT_USAGE)
     if not all(result.met for result in results) or not all(parity.holds for parity in parities):
         raise typer.Exit(EXIT_UNMET)
 
 
 def _open(name: str, texts: list[str]) -> tuple[ScenarioFile, tuple[Override, ...]]:
-    """The scenario with its changes, and these. Raises ScenarioError."""
+    """Open a scenario and apply the `--set` arguments; return it with the parsed overrides.
+
+    Raises:
+        ScenarioError: If the scenario or an override is invalid, or a key has several values.
+    """
     document = open_scenario(name)
     changes = []
     for path, values in map(parse_override, texts):
         if len(values) > 1:
-            raise ScenarioError(f"one run has one {path}; `meshsim sweep` takes several")
+            raise ScenarioError(
+                f"a run takes one value for {path}; use `meshsim sweep` for several"
+            )
         changes.append((path, values[0]))
     overrides = tuple(changes)
     return document.with_scenario(with_overrides(document.scenario, overrides)), overrides
 
 
 def prepare_aloud(document: ScenarioFile) -> Topology:
-    """`prepare`, with progress and the warnings about its files."""
+    """Build a scenario's topology as `prepare` does, printing progress and warnings on stderr."""
     with working("predicting contacts"):
         topology = prepare(document)
     print_warnings((*topology.warnings, *unsent_warnings(document.scenario)))
@@ -148,7 +190,10 @@ def prepare_aloud(document: ScenarioFile) -> Topology:
 
 
 def in_full(document: ScenarioFile) -> ScenarioFile:
-    """With whole nodes, as they are compared with daemons."""
+    """Return the scenario in the mode `full`, which simulates complete nodes.
+
+    This is the mode in which the heap driver is compared with the drivers that run daemons.
+    """
     return replace(document, scenario=msgspec.structs.replace(document.scenario, mode="full"))
 
 
@@ -159,10 +204,14 @@ def _folders(
     seed: int,
     out: Path | None,
 ) -> dict[DriverName, Path]:
-    """The folder of each driver. Raises InputError before any run, if one cannot be had."""
+    """Return the output folder for each driver, after checking that it can be used.
+
+    Raises:
+        InputError: "folder-in-use" or "folder-unwritable", so that no run is wasted.
+    """
     several = len(drivers) > 1
     if several and out is not None and (out / RESULT_FILE).exists():
-        check_free(out, name, "all", seed)  # the page of all drivers is no run
+        check_free(out, name, "all", seed)  # the comparison must not overwrite a run's report
     folders = {}
     for driver in drivers:
         place = out / driver if out is not None and several else out
@@ -180,7 +229,7 @@ def _run_driver(
     options: RealTimeOptions,
     folder: Path | None,
 ) -> tuple[RunResult, Outcome]:
-    """Run the scenario, and write its folder if there is to be one."""
+    """Run the scenario under one driver, and save the results in `folder` unless it is None."""
     scenario = document.scenario
     files = files_of(document)
     topology = prepare_aloud(document)
@@ -212,7 +261,12 @@ def _run_driver(
 
 
 def _save(folder: Path, run: FinishedRun) -> None:
-    """The results first, here or wherever there is room; then the page, which takes seconds."""
+    """Save a run's results, and then its HTML report, which takes seconds to draw.
+
+    Raises:
+        InputError: If `folder` cannot be written. The results are then saved elsewhere if possible,
+            and the message says where.
+    """
     with working("writing the results"), undisturbed():
         try:
             write_run(folder, run)
@@ -220,15 +274,15 @@ def _save(folder: Path, run: FinishedRun) -> None:
             _show_run(run.document.scenario, run.result, run.outcome, json=False)
             raise InputError(error.code, f"{error.message}; {rescue_run(run)}") from None
     if run.trace is not None and run.trace.trouble:
-        print_warnings([f"the trace is left out: {run.trace.trouble}"])
+        print_warnings([f"the trace was not saved: {run.trace.trouble}"])
     with working("writing the report"):
-        from sim.report.run_report import report_of  # matplotlib: not before it is needed
+        from sim.report.run_report import report_of  # matplotlib is slow to import
 
         page = report_of(SavedRun(folder, run.record, run.outcome, run.chart, run.topology))
     try:
         replace_file(folder / REPORT_FILE, page.encode())
     except InputError as error:
-        message = f"{error.message}; the results are there, and `meshsim plot` draws the page"
+        message = f"{error.message}; the results are saved; run `meshsim plot` for the report"
         raise InputError(error.code, message) from None
 
 
@@ -236,7 +290,10 @@ def _save(folder: Path, run: FinishedRun) -> None:
 def progress_of(
     scenario: Scenario, topology: Topology, driver: DriverName, mode: Mode
 ) -> Iterator[TimeCallback]:
-    """Shows how far a run is; under the heap driver also how long it will take."""
+    """Show a run's progress on stderr, and yield the callback that receives simulated time.
+
+    Under the heap driver, the progress line also estimates the time remaining.
+    """
     if driver == "heap":
         with run_progress(scenario, topology, mode) as advance_to:
             yield advance_to
@@ -254,37 +311,33 @@ def _show_run(scenario: Scenario, result: RunResult, outcome: Outcome, json: boo
     if json:
         print_json(result)
         return
-    console = table_console()
-    console.print(styled(scenario.name, "bold", f": {' '.join(scenario.question.split())}"))
-    console.print(styled("Expected:", "dim", f" {' '.join(scenario.expectation.split())}"))
-    table = Table(box=None, show_header=False, pad_edge=False)
-    for heading, value in result_rows(result, outcome):
-        table.add_row(styled(heading, "dim"), value)
-    console.print(table)
+    print_line(
+        f"{scenario.name}: {' '.join(scenario.question.split())}",
+        f"Expected: {' '.join(scenario.expectation.split())}",
+    )
+    print_fields(result_rows(result, outcome))
     if any("." in name for name in outcome.measured):
-        console.print(_script_table(outcome.measured))
+        _show_measurements(outcome.measured)
     for item in result.expectations:
-        mark = styled("met", "green") if item.met else styled("not met", "red")
-        console.print(mark, f" {item.name} = {item.measured:g} (expected {item.expected:g})")
+        detail = f"{item.name} = {item.measured:g} (expected {item.expected:g})"
+        print_verdict("met" if item.met else "not met", detail, good=item.met)
     for claim in result.broken:
-        console.print(styled("broken", "red", f"  {claim}"))
+        print_verdict("broken", claim, good=False)
 
 
-def _script_table(measured: dict[str, float]) -> Table:
-    """What a script measured under names like `row.column`."""
+def _show_measurements(measured: dict[str, float]) -> None:
+    """Print, as a table, the values that a script recorded under names like `row.column`."""
     rows: dict[str, dict[str, float]] = {}
     for name, value in measured.items():
         row, dot, column = name.partition(".")
         if dot:
             rows.setdefault(row, {})[column] = value
     columns = dict.fromkeys(column for row in rows.values() for column in row)
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    for heading in ("", *columns):
-        table.add_column(heading, justify="right" if heading else "left")
-    for name, cells in rows.items():
-        values = [f"{cells[column]:.3g}" if column in cells else "-" for column in columns]
-        table.add_row(name, *values)
-    return table
+    table = [
+        (name, *(f"{cells[column]:.3g}" if column in cells else "-" for column in columns))
+        for name, cells in rows.items()
+    ]
+    print_table(("", *columns), table, "")
 
 
 # --- all drivers --------------------------------------------------------------------------------
@@ -293,25 +346,22 @@ def _script_table(measured: dict[str, float]) -> Table:
 def _show_drivers(
     results: Sequence[RunResult], parities: Sequence[ParityResult], json: bool
 ) -> None:
-    """Results and parity, a column for each driver."""
+    """Print each driver's results in a column, followed by whether the drivers agree."""
     if json:
         print_json(_as_json(results, parities))
         return
-    console = table_console()
-    table = Table("", *(result.driver for result in results), box=None, pad_edge=False)
-    for row in (*driver_rows(results), *parity_rows(parities)):
-        table.add_row(*row)
-    console.print(styled(results[0].scenario, "bold", f", seed {results[0].seed}, three drivers"))
-    console.print(table)
+    print_line(f"{results[0].scenario}, seed {results[0].seed}, three drivers")
+    head = ("", *(result.driver for result in results))
+    print_table(head, [*driver_rows(results), *parity_rows(parities)], "")
     for parity in parities:
         for difference in parity.differences:
-            console.print(styled("different", "red", f"  {difference}"))
-        verdict = styled("agree, but not in time", "red")
+            print_verdict("different", difference, good=False)
+        verdict = "agree, but not in time"
         if parity.differences:
-            verdict = styled("disagree", "red")
+            verdict = "disagree"
         elif parity.holds:
-            verdict = styled("agree", "green")
-        console.print(verdict, f" {parity.one} and {parity.other}")
+            verdict = "agree"
+        print_verdict(verdict, f"{parity.one} and {parity.other}", good=parity.holds)
 
 
 def _as_json(results: Sequence[RunResult], parities: Sequence[ParityResult]) -> dict[str, Any]:
@@ -339,7 +389,7 @@ def _write_driver_report(
     parities: Sequence[ParityResult],
     folders: dict[DriverName, Path],
 ) -> None:
-    from sim.report.driver_report import write_driver_report  # matplotlib: not before it is needed
+    from sim.report.driver_report import write_driver_report  # matplotlib is slow to import
 
     try:
         path = write_driver_report(folder, scenario, results, parities, folders)

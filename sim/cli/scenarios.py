@@ -1,31 +1,26 @@
-"""`meshsim list` and `meshsim metrics`: bundled scenarios, and metrics that they may expect."""
+"""`meshsim list` lists the bundled scenarios; `meshsim metrics` lists the metrics of a run."""
 
 from __future__ import annotations
 
-from rich.table import Table
-
-from meshd.adapters.console import TextConsole, styled
+from meshd.cli.output import print_fields
 from sim.experiment import open_scenario
 from sim.outcomes.metrics import METRICS
 from sim.scenario.files import bundled_scenarios
 
 
 def list_() -> None:
-    """List the bundled scenarios with their questions."""
-    rows = {
-        name: " ".join(open_scenario(str(path)).scenario.question.split())
+    """List the bundled scenarios and the question each one answers."""
+    rows = [
+        (name, " ".join(open_scenario(str(path)).scenario.question.split()))
         for name, path in bundled_scenarios().items()
-    }
-    _print(rows)
+    ]
+    print_fields(rows)
 
 
 def metrics() -> None:
-    """List the metrics that `expect` may name; `_min` and `_max` make bounds of them."""
-    _print({name: meaning for name, (meaning, _) in METRICS.items()})
+    """List the metrics that a scenario can set expectations on.
 
-
-def _print(rows: dict[str, str]) -> None:
-    table = Table(box=None, show_header=False, pad_edge=False)
-    for name, text in rows.items():
-        table.add_row(styled(name, "bold"), text)
-    TextConsole().print(table)
+    Use these names in a scenario's `expect` table. A plain name expects an exact value; append
+    `_min` or `_max` for a lower or upper bound.
+    """
+    print_fields([(name, meaning) for name, (meaning, _) in METRICS.items()])

@@ -1,4 +1,8 @@
-"""What the commands of studies share: their options, and how findings are kept and shown."""
+"""Options and output handling shared by the study commands, such as `meshsim traffic`.
+
+A study computes its results from a constellation's geometry instead of running a scenario. It
+prints a summary and saves tables, figures and the command that repeats it.
+"""
 
 from __future__ import annotations
 
@@ -25,32 +29,45 @@ if TYPE_CHECKING:
 Start: TypeAlias = Annotated[
     str | None,
     typer.Option(
-        "--at", help="The start [2026-01-01T12:00Z; of a catalogue, its newest elements]."
+        "--at",
+        help="Start time of the study. Default: 2026-01-01T12:00Z, or with --catalog the newest "
+        "epoch in the catalogue.",
     ),
 ]
-Length: TypeAlias = Annotated[str, typer.Option("--for", help="How long: 200s, 1h...")]
+Length: TypeAlias = Annotated[
+    str, typer.Option("--for", help="Time span to study, such as 200s or 1h.")
+]
 RainRules: TypeAlias = Annotated[
     list[str] | None,
     typer.Option(
         "--rain",
-        help="Rain on ground links: mm/h or a zone (42, K), a station's (London=25), or a "
-        "setting (percent=0.1); repeatable.",
+        help="Rain on ground links: a rain rate in mm/h (42), an ITU rain zone (K), the rate at "
+        "one station (London=25), or a model setting (percent=0.1). Repeatable.",
     ),
 ]
 Gateways: TypeAlias = Annotated[
     list[str] | None,
-    typer.Option("--stations", help="Gateways: cities, NAME=LAT,LON or a CSV file; repeatable."),
+    typer.Option(
+        "--stations",
+        help="Gateway locations: city names, NAME=LAT,LON in degrees, or a CSV file. Repeatable.",
+    ),
 ]
 Out: TypeAlias = Annotated[
-    Path | None, typer.Option("--out", help="Folder for tables and figures [a new one in runs/].")
+    Path | None,
+    typer.Option(
+        "--out", help="Folder to write the tables and figures to. Default: a new folder in runs/."
+    ),
 ]
-NoOut: TypeAlias = Annotated[bool, typer.Option("--no-out", help="Write no folder.")]
+NoOut: TypeAlias = Annotated[
+    bool, typer.Option("--no-out", help="Print the summary without writing files.")
+]
 
 _NOT_REPEATED = ("out", "no_out", "json")
+"""Options that affect only the output, and are left out of a study's recorded command."""
 
 
 class StudyCommand:
-    """One call of a command: opens the sky of its options, and delivers its findings."""
+    """One invocation of a study command: loads its constellation and outputs its results."""
 
     def __init__(self, context: typer.Context, folder: Path | None) -> None:
         self._context = context
@@ -58,16 +75,27 @@ class StudyCommand:
         self._options = {k: v for k, v in context.params.items() if k not in _NOT_REPEATED}
 
     def open(self, places: Sequence[str], duration: str, start: int | None = None) -> Study:
-        """The sky with these places first, then those of --stations. `start` replaces --at."""
+        """Load the constellation that the options name, and return the study to compute on.
+
+        Args:
+            places: Ground stations or satellites that the study needs. They come before those of
+                `--stations`.
+            duration: Time span of the study, such as "200s".
+            start: Start instant in nanoseconds since 1970, which overrides `--at`.
+        """
         if start is not None:
             self._options["at"] = format_time(start)
         study = open_options(self._options, places, duration)
-        if study.has_orbits:  # the times of a plan may count from when it is read
+        if study.has_orbits:  # a contact plan's times may be relative to when it is read
             self._options["at"] = format_time(study.start)
         return study
 
     def deliver(self, findings: Findings, show: Callable[[dict[str, Any]], None]) -> None:
-        """Print the summary, for people by `show`, and write the folder."""
+        """Print the summary of the findings, and write the output folder if there is one.
+
+        Args:
+            show: Prints the summary as text. It is not called under `--json`.
+        """
         json = self._context.params["json"]
         if not json:
             show(findings.summary)
@@ -87,7 +115,9 @@ class StudyCommand:
         return StudyRecord(name, command, options, inputs, findings.summary, study_versions())
 
     def _words(self) -> Iterator[str]:
-        """The arguments, and the options that differ from their defaults."""
+        """Yield the command-line words that repeat this study: arguments and non-default
+        options.
+        """
         for parameter in self._context.command.params:
             value = self._options.get(str(parameter.name))
             if value is None or value == parameter.default:
@@ -99,7 +129,11 @@ class StudyCommand:
 
 @contextmanager
 def studying(context: typer.Context) -> Iterator[StudyCommand]:
-    """Ends the command with one line for an error. A folder in use is refused before the work."""
+    """Yield the `StudyCommand` for this invocation, and turn any `MeshError` into exit status 2.
+
+    The output folder is checked first, so a folder that is in use is rejected before any work is
+    done.
+    """
     out = context.params["out"]
     no_out = context.params.get("no_out")
     try:
@@ -112,7 +146,11 @@ def studying(context: typer.Context) -> Iterator[StudyCommand]:
 
 
 def open_options(options: dict[str, Any], places: Sequence[str], duration: str) -> Study:
-    """The study of the options that name a sky. Raises what `open_study` raises."""
+    """Load the study for the constellation, stations and start time in a command's options.
+
+    Raises:
+        MeshError: If the options do not name exactly one constellation, or `open_study` fails.
+    """
     from meshd.offline import OfflineSource
     from sim.research.study import open_study
 
@@ -125,6 +163,7 @@ def open_options(options: dict[str, Any], places: Sequence[str], duration: str) 
 
 
 def _digests(words: Sequence[str]) -> Iterator[tuple[str, str]]:
+    """Yield the path and SHA-256 of each existing file that the command-line words name."""
     for word in words:
         name = word.rpartition("=")[2]
         path = Path(split_function_name(name)[0] if is_function_name(name) else name)
@@ -132,17 +171,17 @@ def _digests(words: Sequence[str]) -> Iterator[tuple[str, str]]:
             if path.is_file():
                 with path.open("rb") as file:
                     yield str(path), hashlib.file_digest(file, "sha256").hexdigest()
-        except OSError:  # a word too long for the name of a file
+        except OSError:  # the word is too long to be a file name
             continue
 
 
 def format_value(value: float | None, unit: str = "", digits: int = 1) -> str:
-    """A figure for people; a dash for one that was not measured."""
+    """Format a number with its unit, or return "-" if it is None or NaN (not measured)."""
     return "-" if value is None or value != value else f"{value:,.{digits}f} {unit}".rstrip()
 
 
 def format_gbps(gbps: float) -> str:
-    """A rate for people, in a smaller unit where it is below 1 Gb/s."""
+    """Format a rate given in Gb/s, using Mb/s or kb/s if it is below 1 Gb/s."""
     units = ((1.0, "Gb/s"), (1e-3, "Mb/s"), (1e-6, "kb/s"))
     size, unit = next((each for each in units if not 0 < gbps < each[0]), units[-1])
     return format_value(gbps / size, unit)

@@ -1,4 +1,4 @@
-"""`meshsim swarm` finds scenarios that break an invariant; `meshsim shrink` makes them small."""
+"""`meshsim swarm` fuzzes for invariant violations; `meshsim shrink` minimizes a failing case."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from pathlib import Path
 from typing import Annotated
 
 import typer
-from rich.table import Table
 
-from meshd.adapters.console import TextConsole, styled
 from meshd.adapters.terminal import ProgressLine, print_bytes, print_json, print_line
+from meshd.cli.output import print_fields
 from protocols.errors import MeshError
-from sim.cli.output import EXIT_INTERRUPTED, EXIT_UNMET, fail, refuse
+from sim.cli.options import JsonOption
+from sim.cli.output import EXIT_INTERRUPTED, EXIT_UNMET, fail, print_verdict, refuse
 from sim.fuzz.campaign import CampaignResult, run_campaign
 from sim.fuzz.generator import RECOVERY_S, generate_scenario
 from sim.fuzz.seed_run import run_scenario
@@ -20,16 +20,38 @@ from sim.fuzz.shrinker import Shrinker
 from sim.fuzz.sometimes import SEEDS_TO_REACH_ALL, SOMETIMES, never_reached
 from sim.scenario.files import read_scenario, to_toml
 
+Seeds = Annotated[
+    int, typer.Option(min=1, help="Number of seeds to run. Each seed generates one scenario.")
+]
+FirstSeed = Annotated[
+    int, typer.Option("--from", min=0, help="First seed; the others follow consecutively.")
+]
+Jobs = Annotated[int, typer.Option(min=1, max=64, help="Number of worker processes.")]
+FailingScenario = Annotated[
+    Path | None,
+    typer.Argument(
+        help="Scenario file that violates an invariant. Default: the scenario that `meshsim "
+        "swarm` generates from --seed."
+    ),
+]
+FailingSeed = Annotated[int, typer.Option(help="Random seed with which the scenario fails.")]
+ShrunkFile = Annotated[
+    Path | None,
+    typer.Option(help="File to write the reduced scenario to. Default: shrunk-SEED.toml."),
+]
+
 
 def swarm(
-    seeds: Annotated[int, typer.Option(min=1, help="Number of seeds.")] = 100,
-    first: Annotated[int, typer.Option("--from", min=0, help="The first seed.")] = 0,
-    jobs: Annotated[int, typer.Option(min=1, max=64, help="Processes.")] = 2,
-    json: Annotated[bool, typer.Option("--json", help="Print a JSON object.")] = False,
+    seeds: Seeds = 100, first: FirstSeed = 0, jobs: Jobs = 2, json: JsonOption = False
 ) -> None:
-    """Run random meshes under random faults. Exit 0: every invariant held; 1: one broke.
+    """Fuzz random networks with random faults and check invariants.
 
-    With a single seed, its scenario is printed. Example: meshsim swarm --from 17 --seeds 1
+    Each seed generates one scenario. With --seeds 1, that scenario is also printed as TOML.
+
+    Exit status: 0 if every invariant held; 1 if one was violated, or if a long campaign never
+    reached a state that it should cover.
+
+    Example: meshsim swarm --from 17 --seeds 1
     """
     if seeds == 1 and not json:
         print_bytes(to_toml(generate_scenario(first).scenario).encode())
@@ -53,17 +75,13 @@ def swarm(
         raise typer.Exit(EXIT_UNMET)
 
 
-def shrink(
-    scenario: Annotated[
-        Path | None,
-        typer.Argument(help="A scenario that fails. Default: the random one of --seed."),
-    ] = None,
-    seed: Annotated[int, typer.Option(help="The seed under which it fails.")] = 1,
-    out: Annotated[Path | None, typer.Option(help="File for the smallest scenario.")] = None,
-) -> None:
-    """Shrink a failing scenario: fewer faults, jobs, packets and nodes, and a shorter run.
+def shrink(scenario: FailingScenario = None, seed: FailingSeed = 1, out: ShrunkFile = None) -> None:
+    """Reduce a failing scenario to a small one that still fails.
 
-    Exit 0: the smallest scenario is written; 1: the given one does not fail.
+    The command removes faults, jobs, packets and nodes, and shortens the run, for as long as the
+    invariant is still violated.
+
+    Exit status: 0 if the reduced scenario was written; 1 if the given scenario does not fail.
 
     Example: meshsim shrink --seed 17
     """
@@ -101,7 +119,6 @@ def _progress(campaign: CampaignResult, seeds: int) -> str:
 
 
 def _show(campaign: CampaignResult, wall_s: float, missing: tuple[str, ...]) -> None:
-    console = TextConsole()
     rows = {
         "seeds": f"{campaign.seeds} in {wall_s:.0f} s; {campaign.rerun} of them run twice",
         "meshes": ", ".join(f"{n} {shape}" for shape, n in sorted(campaign.shapes.items())),
@@ -110,26 +127,20 @@ def _show(campaign: CampaignResult, wall_s: float, missing: tuple[str, ...]) -> 
         "faults": f"{sum(campaign.faults.values()):,} of {len(campaign.faults)} kinds",
         "liveness": f"recovered {RECOVERY_S} s after the last fault",
     }
-    _print(console, rows)
-    _print(console, {name: str(n) for name, n in sorted(campaign.faults.items())})
-    console.print(styled("sometimes", "bold", " (seeds that reached the state)"))
-    _print(console, {name: str(campaign.reached.get(name, 0)) for name in SOMETIMES})
+    print_fields(list(rows.items()))
+    if campaign.faults:
+        print_fields(sorted(campaign.faults.items()))
+    print_line("sometimes (seeds that reached the state)")
+    print_fields([(name, campaign.reached.get(name, 0)) for name in SOMETIMES])
     for name in missing:
-        console.print(styled("never", "red", f"  {name}"))
+        print_verdict("never", name, good=False)
     for result in campaign.failed:
-        console.print(styled("broken", "red", f"  seed {result.seed}: {result.details[:400]}"))
-        console.print(
+        print_verdict("broken", f"seed {result.seed}: {result.details[:400]}", good=False)
+        print_line(
             f"  meshsim swarm --from {result.seed} --seeds 1; meshsim shrink --seed {result.seed}"
         )
     if not campaign.failed and not missing:
-        console.print(styled("every invariant held", "green"))
-
-
-def _print(console: TextConsole, rows: dict[str, str]) -> None:
-    table = Table(box=None, show_header=False, pad_edge=False)
-    for name, text in rows.items():
-        table.add_row(styled(name, "dim"), text)
-    console.print(table)
+        print_verdict("every invariant held", good=True)
 
 
 def _as_json(

@@ -1,27 +1,25 @@
-"""`meshsim sweep`: one scenario under many seeds and settings, on this machine or a cluster."""
+"""`meshsim sweep`: runs one scenario with many seeds and settings, locally or on a cluster."""
 
 from __future__ import annotations
 
 import shlex
+import shutil
+import sys
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Annotated
 
 import typer
-from rich.progress import BarColumn, MofNCompleteColumn, TextColumn, TimeRemainingColumn
-from rich.progress import Progress as Bar
-from rich.table import Table
 
-from meshd.adapters.console import TextConsole
-from meshd.adapters.terminal import print_json, print_status, working
-from meshd.cli.output import format_duration
+from meshd.adapters.terminal import print_json, print_line, print_status, working
+from meshd.cli.output import format_duration, table_lines
 from meshd.distribution import installed_version
-from meshd.escaping import for_terminal
 from protocols.errors import InputError, MeshError
 from sim.cli.options import DriverOption, JsonOption, ScenarioArgument
-from sim.cli.output import EXIT_UNMET, interrupted, print_warnings, refuse, table_console
+from sim.cli.output import EXIT_UNMET, interrupted, print_warnings, refuse
+from sim.cli.progress import showing_progress
 from sim.cli.run import prepare_aloud
 from sim.experiment import DriverName, open_scenario
 from sim.outcomes.metrics import METRICS
@@ -53,47 +51,75 @@ COLUMNS = {
     "jobs_completed": "jobs",
     "job_s_worst": "slowest job, s",
 }
+"""Built-in metrics that the summary table can show, with their column headings."""
+
 TOTALS = {
     "packets_delivered": "packets_sent",
     "packets_lost": "packets_sent",
     "letters_delivered": "letters_posted",
     "jobs_completed": "jobs_submitted",
 }
-"""Columns that are shown only if the metric named here is not 0."""
+"""The total that each count belongs to. A count's column is hidden if its total is always 0."""
+
+Seeds = Annotated[
+    str,
+    typer.Option(
+        help="Random seeds to run: an inclusive range (0..31), a list (1,2,5), or a mix of both."
+    ),
+]
+Changes = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--set",
+        help="Scenario key and the values to try, such as link.loss=0,0.01. Repeat the option to "
+        "run every combination of values.",
+    ),
+]
+Jobs = Annotated[
+    int | None,
+    typer.Option(
+        min=1, max=1_024, help="Number of local worker processes. Default: one per available core."
+    ),
+]
+DaskAddress = Annotated[
+    str,
+    typer.Option(
+        metavar="ADDRESS",
+        help="Run on the Dask cluster whose scheduler has this address, such as "
+        "tcp://10.0.0.7:8786. Default: run on this machine.",
+    ),
+]
+Out = Annotated[
+    Path | None,
+    typer.Option(help="Folder to write the results to. Default: runs/SCENARIO-DRIVER-sweep."),
+]
 
 
 def sweep(
     scenario: ScenarioArgument,
-    seeds: Annotated[str, typer.Option(help="0..31, or 1,2,5.")] = "0..7",
-    changes: Annotated[
-        list[str] | None,
-        typer.Option(
-            "--set", help="Values to try: link.loss=0,0.01. Repeatable: all combinations."
-        ),
-    ] = None,
+    seeds: Seeds = "0..7",
+    changes: Changes = None,
     driver: DriverOption = "heap",
-    jobs: Annotated[
-        int | None, typer.Option(min=1, max=1_024, help="Processes. Default: one for each core.")
-    ] = None,
-    dask: Annotated[
-        str,
-        typer.Option(metavar="ADDRESS", help="Address of a Dask scheduler: tcp://10.0.0.7:8786."),
-    ] = "",
-    out: Annotated[Path | None, typer.Option(help="Folder for results. Default: in runs/.")] = None,
+    jobs: Jobs = None,
+    dask: DaskAddress = "",
+    out: Out = None,
     json: JsonOption = False,
 ) -> None:
-    """Run every setting under every seed. Finished runs are not repeated: after Ctrl-C the same
-    command continues. Exit 0: all as expected; 1: not all; 2: it cannot run; 130: interrupted.
+    """Run a scenario with many seeds and parameter values.
 
-    Many sweeps may fill one folder at once, as the tasks of an array job do: its table, summary and
-    report have all runs that lie there.
+    Every combination of --set values runs with every seed. Finished runs are not repeated, so the
+    same command resumes after Ctrl-C. Several sweeps, such as the tasks of an array job, can write
+    to one folder at once; its table, summary and report cover all runs in it.
+
+    Exit status: 0 if every run met its expectations; 1 if not; 2 if the sweep cannot run; 130 if
+    interrupted.
 
     Example: meshsim sweep quickstart --seeds 0..31 --set link.loss=0,0.01,0.05 --jobs 2
     """
     folder = out
     try:
         if dask and jobs is not None:
-            raise InputError("bad-options", "give --jobs or --dask: a cluster has its own workers")
+            raise InputError("bad-options", "give --jobs or --dask, not both")
         with interruptible():
             prepared = prepare_sweep(scenario, driver, seeds, changes or [], out)
             folder = prepared.folder
@@ -107,7 +133,7 @@ def sweep(
     except KeyboardInterrupt as error:
         hint = f"; finished runs are in {folder}, and the same command continues" if folder else ""
         interrupted(error, hint)
-    _tell(summary, folder, json)
+    _print_summary(summary, folder, json)
     if not all(record is not None and record.met for record in records_of(prepared)):
         raise typer.Exit(EXIT_UNMET)
 
@@ -115,7 +141,17 @@ def sweep(
 def prepare_sweep(
     name: str, driver: DriverName, seeds: str, texts: list[str], out: Path | None
 ) -> Sweep:
-    """The runs to do. Raises InputError for those that cannot run."""
+    """Turn the arguments of `meshsim sweep` into the list of runs and their folder.
+
+    Args:
+        name: Path of a scenario file, or the name of a bundled scenario.
+        seeds: The `--seeds` argument, such as "0..7".
+        texts: The `--set` arguments, such as "link.loss=0,0.01".
+        out: The output folder, or None for the default in `runs/`.
+
+    Raises:
+        InputError: If an argument is invalid or a setting cannot run under the driver.
+    """
     document = open_scenario(name)
     axes = parse_axes(texts)
     numbers = parse_seeds(seeds)
@@ -135,14 +171,14 @@ def prepare_sweep(
 
 def _sum_up(folder: Path, plan: SweepPlan, failed: Sequence[FailedTrial]) -> SweepSummary:
     try:
-        with working("summing up"):
+        with working("writing the summary"):
             return sum_up(folder, plan, failed)
     except InputError as error:
-        hint = f"the runs are saved, and `meshsim plot {shlex.quote(str(folder))}` sums them up"
+        hint = f"the runs are saved, and `meshsim plot {shlex.quote(str(folder))}` summarizes them"
         raise InputError(error.code, f"{error.message}; {hint}") from None
 
 
-def _tell(summary: SweepSummary, folder: Path, json: bool) -> None:
+def _print_summary(summary: SweepSummary, folder: Path, json: bool) -> None:
     if json:
         print_json(summary)
     else:
@@ -156,42 +192,47 @@ def _tell(summary: SweepSummary, folder: Path, json: bool) -> None:
 
 @contextmanager
 def _progress() -> Iterator[ProgressCallback]:
-    """Progress on stderr: a bar on a terminal, else a line for each run."""
-    console = TextConsole(stderr=True)
-    columns = (TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn())
+    """Show a sweep's progress on stderr, and yield the callback that updates it.
+
+    A terminal gets one line that is redrawn. A file or pipe gets a line for each finished run.
+    """
+    is_terminal = sys.stderr.isatty()
     began = time.perf_counter()
-    before = 0
-    with Bar(
-        *columns,
-        TimeRemainingColumn(),
-        console=console,
-        transient=True,
-        disable=not console.is_terminal,
-    ) as bar:
-        task = bar.add_task("sweep", total=None)
+    done_before = 0
+    status = "sweep ..."
 
-        def report(progress: SweepProgress) -> None:
-            nonlocal before
-            name = "sweep" if progress.last is None else for_terminal(_run_name(progress.last))
-            bar.update(task, completed=progress.done, total=progress.total, description=name)
-            if progress.last is None:
-                before = progress.done
-            if not console.is_terminal:
-                with suppress(OSError):  # a log on a full disk ends no sweep
-                    print_status(*_log_lines(progress, before, time.perf_counter() - began))
+    def report(progress: SweepProgress) -> None:
+        nonlocal done_before, status
+        if progress.last is None:
+            done_before = progress.done
+        line = _progress_text(progress, done_before, time.perf_counter() - began)
+        status = f"sweep ... {line or f'0 of {progress.total}'}"
+        if line and not is_terminal:
+            with suppress(OSError):  # a full disk under the log must not stop the sweep
+                print_status(line)
 
+    def describe() -> str:
+        # A line that wraps cannot be redrawn in place.
+        return status[: shutil.get_terminal_size().columns - 1]
+
+    with showing_progress(describe) if is_terminal else nullcontext():
         yield report
 
 
-def _log_lines(progress: SweepProgress, before: int, spent_s: float) -> Iterator[str]:
+def _progress_text(progress: SweepProgress, done_before: int, spent_s: float) -> str:
+    """Describe the latest finished run and the time left, or return "" if no run has finished.
+
+    Args:
+        done_before: Number of runs that were already in the folder when this command started.
+            They took none of `spent_s`, so they do not count towards the estimate.
+    """
     done, total, last, code = progress
-    if last is not None:
-        trouble = f", {code}" if code else ""
-        left_s = spent_s * (total - done) / (done - before)
-        left = f", about {format_duration(round(left_s))} left" if left_s >= 1 else ""
-        yield f"{done} of {total}: {_run_name(last)}{trouble}, after {spent_s:.0f} s{left}"
-    elif done:
-        yield f"{done} of {total} were run before"
+    if last is None:
+        return f"{done} of {total} were run before" if done else ""
+    error = f", {code}" if code else ""
+    left_s = spent_s * (total - done) / (done - done_before)
+    left = f", about {format_duration(round(left_s))} left" if left_s >= 1 else ""
+    return f"{done} of {total}: {_run_name(last)}{error}, after {spent_s:.0f} s{left}"
 
 
 def _run_name(run: Trial | FailedTrial) -> str:
@@ -199,7 +240,7 @@ def _run_name(run: Trial | FailedTrial) -> str:
 
 
 def _columns(settings: Sequence[SettingSummary]) -> dict[str, str]:
-    """Metrics that were measured, with their headings; those of a script come last."""
+    """Return the measured metrics with their column headings, a script's own metrics last."""
     names = dict.fromkeys(name for setting in settings for name in setting.metrics)
     script_metrics = {name: name for name in names if name not in METRICS}
     columns = {}
@@ -212,11 +253,8 @@ def _columns(settings: Sequence[SettingSummary]) -> dict[str, str]:
 
 
 def _show(summary: SweepSummary) -> None:
-    table = Table(box=None, pad_edge=False, header_style="bold")
-    table.add_column("set")
     names = _columns(summary.settings)
-    for column in ("runs", "as expected", *names.values()):
-        table.add_column(column, justify="right")
+    rows = []
     for setting in summary.settings:
         changes = ", ".join(f"{path}={value}" for path, value in setting.changes) or "as written"
         medians = [setting.metrics[n].median if n in setting.metrics else None for n in names]
@@ -224,5 +262,5 @@ def _show(summary: SweepSummary) -> None:
             "-" if median is None else f"{median:,.3f}".rstrip("0").rstrip(".")
             for median in medians
         ]
-        table.add_row(changes, str(setting.runs), str(setting.met), *cells)
-    table_console().print(table)
+        rows.append((changes, setting.runs, setting.met, *cells))
+    print_line(*table_lines(("set", "runs", "as expected", *names.values()), rows))

@@ -1,4 +1,4 @@
-"""`meshsim terminals` and `meshsim rain`: hand-overs, load, and the fade of ground links."""
+"""`meshsim terminals` studies handovers and load; `meshsim rain` prints a link's rain fade."""
 
 from __future__ import annotations
 
@@ -35,34 +35,84 @@ if TYPE_CHECKING:
 
 Fixed = Annotated[
     int | None,
-    typer.Option(min=0, help="Terminals around cities, by population [10000 without any other]."),
+    typer.Option(
+        min=0,
+        help="Number of fixed terminals to scatter around cities, in proportion to population. "
+        "Default: 10000 if no other terminals are given, otherwise 0.",
+    ),
 ]
-Flying = Annotated[int, typer.Option(min=0, help="Airliners between cities, by population.")]
+Flying = Annotated[
+    int,
+    typer.Option(
+        min=0,
+        help="Number of airliners, each with a terminal, that fly between cities chosen in "
+        "proportion to population.",
+    ),
+]
 Terminal = Annotated[
     list[str] | None,
-    typer.Option(help="Fixed terminals: cities, points or a CSV file; repeatable."),
+    typer.Option(
+        help="Add fixed terminals at these places: city names, LAT,LON in degrees, or a CSV file. "
+        "Repeatable."
+    ),
 ]
 Flight = Annotated[
-    list[str] | None, typer.Option(help="An airliner through places: London,Tokyo; repeatable.")
+    list[str] | None,
+    typer.Option(
+        help="Add an airliner that flies through these places at 900 km/h, such as London,Tokyo. "
+        "Repeatable."
+    ),
 ]
-Ship = Annotated[list[str] | None, typer.Option(help="A ship through places; repeatable.")]
+Ship = Annotated[
+    list[str] | None,
+    typer.Option(
+        help="Add a ship that sails through these places at 20 knots, such as 'Lisbon;38.5,-28'. "
+        "Repeatable."
+    ),
+]
 TrackFiles = Annotated[
-    list[str] | None, typer.Option(help="A GPX or CSV file of times and places; repeatable.")
+    list[str] | None,
+    typer.Option(
+        help="Add a terminal that follows the timed positions in this GPX or CSV file. Repeatable."
+    ),
 ]
 Policy = Annotated[
-    str, typer.Option(help="highest, quickest, random, sticky, longest, or mine.py:FUNCTION.")
+    str,
+    typer.Option(
+        help="How a terminal selects its satellite: highest (elevation), quickest (lowest delay "
+        "to a gateway), random, sticky (keep the current one, then the highest), longest (keep "
+        "the current one, then the last to set), or your own FILE.py:FUNCTION."
+    ),
 ]
-Slot = Annotated[str, typer.Option(help="Between two choices of a satellite.")]
-Switch = Annotated[str, typer.Option(help="How long a terminal that turns hears nothing.")]
-Rate = Annotated[str, typer.Option(help="What each terminal receives.")]
-BeamRate = Annotated[str, typer.Option(help="What a beam carries under a clear sky.")]
+Slot = Annotated[str, typer.Option(help="Interval at which terminals reselect their satellite.")]
+Switch = Annotated[
+    str,
+    typer.Option(
+        help="Time for which a terminal receives nothing while it switches to another satellite."
+    ),
+]
+Rate = Annotated[str, typer.Option(help="Downlink data rate of each terminal.")]
+BeamRate = Annotated[
+    str, typer.Option(help="Capacity of each satellite beam, before any rain fade.")
+]
 Follow = Annotated[
-    int, typer.Option(min=0, help="Terminals with rows in the tables, beside those with names.")
+    int,
+    typer.Option(
+        min=0,
+        help="Number of --fixed and --flying terminals that get their own rows in the CSV tables. "
+        "Individually added terminals always do.",
+    ),
 ]
-Seed = Annotated[int, typer.Option(min=0, help="Of the places, and of random choices.")]
+Seed = Annotated[
+    int,
+    typer.Option(min=0, help="Random seed for terminal positions and random satellite selection."),
+]
 
 DEFAULT_TERMINALS = 10_000
+"""Number of fixed terminals to generate if no option asks for any terminals."""
+
 DEFAULT_GATEWAYS = 100
+"""Number of largest cities that get a gateway if `--stations` is not given."""
 
 
 def terminals(
@@ -91,9 +141,10 @@ def terminals(
     no_out: NoOut = False,
     json: JsonOption = False,
 ) -> None:
-    """Hand fixed and moving terminals from satellite to satellite: gaps, loss, latency and load.
+    """Simulate handovers of fixed and moving user terminals.
 
-    Without --stations there is a gateway in each of the 100 largest cities.
+    The command reports the gap and packet loss of handovers, round-trip times, and the load on
+    beams and gateways. Without --stations, each of the 100 largest cities has a gateway.
 
     Example: meshsim terminals --constellation starlink-1 --fixed 90000 --flying 10000 --for 1h
 
@@ -126,7 +177,7 @@ def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
     if has_cities:
         study = study.with_stations([city.station for city in largest_cities(DEFAULT_GATEWAYS)])
     fleet = _fleet(study, recorded, options)
-    with working("handing over") as advance:
+    with working("simulating handovers") as advance:
         followed = len(fleet.tracks) + options["follow"]
         findings = study_terminals(study, fleet, model, usage, followed, advance)
     has_cities |= fleet.size > len(fleet.tracks)
@@ -134,13 +185,15 @@ def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
 
 
 def _fleet(study: Study, recorded: list[Track], options: dict[str, Any]) -> Fleet:
+    """Build all terminals that the options ask for, including the `recorded` tracks."""
     from sim.research.tracks import FLIGHT, SHIP, fleet_of, resting_at, track_through
 
     for track in recorded:
         first, last = track.instants[[0, -1]].tolist()
         if first > study.start or last < study.end:
             span = f"{format_time(first)} to {format_time(last)}"
-            print_status(f"meshsim: warning: {track.name} is known from {span}, and else rests")
+            warning = f"{track.name} is known from {span}, and stands still at other times"
+            print_status(f"meshsim: warning: {warning}")
     journeys = [
         track_through(load_stations(split_places([places])), vehicle, study.start)
         for name, vehicle in (("flight", FLIGHT), ("ship", SHIP))
@@ -162,7 +215,7 @@ def _show(summary: dict[str, Any]) -> None:
         [
             *((name, f"{summary[name]:,}") for name in ("terminals", "gateways", "slots")),
             ("served", f"{summary['served_share']:.2%} of the time"),
-            ("hand-overs", f"{summary['handovers']:,}, {rate}"),
+            ("handovers", f"{summary['handovers']:,}, {rate}"),
         ]
     )
     print_line("")
@@ -176,19 +229,28 @@ def _show(summary: dict[str, Any]) -> None:
 # --- meshsim rain ---------------------------------------------------------------------------------
 
 PERCENTS = (1.0, 0.1, 0.01, 0.001)
+"""Percentages of a year for which `meshsim rain` prints the fade that is exceeded."""
+
 ELEVATIONS_DEG = (10, 25, 40, 60, 90)
+"""Elevation angles for which `meshsim rain` prints the fade."""
 
 
 def rain(
     place: Annotated[
-        str, typer.Argument(help="A city, or 50.1,8.7 with metres as a third number.")
+        str,
+        typer.Argument(
+            help="Location of the ground station: a city, or LAT,LON in degrees with an optional "
+            "altitude in metres, such as 50.1,8.7,110."
+        ),
     ],
     rules: RainRules = None,
     json: JsonOption = False,
 ) -> None:
-    """Print the rain fade of a station's link by elevation, and the rate that it leaves.
+    """Print a ground link's rain fade and remaining data rate.
 
-    By ITU-R P.618-13. The rain rate is the one exceeded for 0.01 percent of a year.
+    The fade follows ITU-R P.618-13. The table has a column for each elevation, and a row for each
+    percentage of the year during which the fade is exceeded. --rain is required, and gives the rain
+    rate that is exceeded for 0.01 % of a year.
 
     Example: meshsim rain Singapore --rain 120 --rain frequency_ghz=28
     """

@@ -1,4 +1,4 @@
-"""`meshsim trace`: the events and effects of a run, a line each."""
+"""`meshsim trace`: prints the events and effects of a run, one per line."""
 
 from __future__ import annotations
 
@@ -22,19 +22,43 @@ from sim.scenario.files import ScenarioFile
 from sim.scenario.node_selection import select_nodes
 from sim.sweep.signals import undisturbed
 
+Folder = Annotated[Path, typer.Argument(help="Folder written by `meshsim run`.")]
+Node = Annotated[
+    str,
+    typer.Option(help="Show only the nodes that match this name, with * and ? as wildcards."),
+]
+Begin = Annotated[
+    str,
+    typer.Option(
+        "--from", help="Show entries from this time on, measured from the start of the run."
+    ),
+]
+End = Annotated[
+    str,
+    typer.Option(
+        "--to",
+        help="Show only entries before this time, measured from the start of the run, such as "
+        "10.2s. Default: show all up to the end.",
+    ),
+]
+RunCode = Annotated[
+    bool,
+    typer.Option(
+        "--run-code",
+        help="Allow the Python code saved with the run (script, link policy, routing rule) to "
+        "execute if the run must be repeated.",
+    ),
+]
+
 
 def trace(
-    folder: Annotated[Path, typer.Argument(help="Folder of `meshsim run`.")],
-    node: Annotated[str, typer.Option(help="Nodes, by name or pattern.")] = "*",
-    begin: Annotated[str, typer.Option("--from", help="Time after the start.")] = "0s",
-    end: Annotated[str, typer.Option("--to", help="Time after the start, exclusive.")] = "",
-    run_code: Annotated[
-        bool, typer.Option("--run-code", help="To repeat a run, run the Python that it holds.")
-    ] = False,
+    folder: Folder, node: Node = "*", begin: Begin = "0s", end: End = "", run_code: RunCode = False
 ) -> None:
-    """Print every event (<) and effect (>) of a run under the heap or full driver.
+    """Print every input and output of the nodes in a run.
 
-    A run of a quick mode has no trace, and is first repeated in the mode full.
+    Each line is an event that a node received (<) or an effect that it produced (>). Runs under the
+    heap and full drivers can be traced. A run in the mode `packets` or `paths` has no trace, so it
+    is first repeated in the mode `full`.
 
     Example: meshsim trace runs/quickstart-heap-1 --node London --from 10s --to 10.2s
     """
@@ -55,11 +79,17 @@ def trace(
 
 
 def _record_trace(folder: Path, run_code: bool) -> None:
-    """Repeat a run with whole nodes, and add the trace to its folder."""
+    """Repeat a run in the mode `full`, and save its trace in the run's folder.
+
+    Raises:
+        InputError: "no-trace" if the run contains Python code and `run_code` is false;
+            "folder-unwritable" if the trace cannot be saved.
+    """
     run = read_run(folder)
     if (run.record.asked.script or run.record.asked.link.sources) and not run_code:
         message = (
-            f"{folder} has no trace; --run-code repeats the run, with the Python that it holds"
+            f"{folder} has no trace; pass --run-code to repeat the run, which executes the Python "
+            "code saved with it"
         )
         raise InputError("no-trace", message)
     check_writable(folder)

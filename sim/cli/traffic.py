@@ -1,4 +1,4 @@
-"""`meshsim traffic`: how a demand fills the links of a sky, and what each pair gets."""
+"""`meshsim traffic`: computes link loads and per-pair throughput for a traffic matrix."""
 
 from __future__ import annotations
 
@@ -22,25 +22,60 @@ if TYPE_CHECKING:
     from sim.research.study import Study
 
 DemandOption = Annotated[
-    str, typer.Option(help="gravity, a CSV file of pairs or a matrix, or mine.py:FUNCTION.")
+    str,
+    typer.Option(
+        help="Traffic demand: gravity (a gravity model of city populations), a CSV file with a "
+        "list of pairs or a matrix, or your own FILE.py:FUNCTION."
+    ),
 ]
-Cities = Annotated[int, typer.Option(help="How many of the largest cities, up to 4,000.")]
-Total = Annotated[str, typer.Option(help="Gravity: the demand of all pairs together.")]
+Cities = Annotated[
+    int,
+    typer.Option(
+        help="Number of cities that exchange traffic, largest first; at most 4,000. Not used with "
+        "a CSV demand."
+    ),
+]
+Total = Annotated[str, typer.Option(help="Total demand of all pairs in the gravity model.")]
 DistancePower = Annotated[
-    float, typer.Option(min=0, max=4, help="Gravity: demand falls with distance to this power.")
+    float,
+    typer.Option(
+        min=0,
+        max=4,
+        help="Distance exponent of the gravity model: a pair's demand is divided by its distance "
+        "to this power. 0 ignores distance.",
+    ),
 ]
 Pairs = Annotated[
-    int, typer.Option(min=1, max=200_000, help="Gravity: more pairs than these are sampled.")
+    int,
+    typer.Option(
+        min=1,
+        max=200_000,
+        help="Maximum number of city pairs in the gravity model. If there are more, a weighted "
+        "sample represents them.",
+    ),
 ]
-Paths = Annotated[int, typer.Option(help="Link-disjoint paths of each pair.")]
+Paths = Annotated[
+    int, typer.Option(help="Number of link-disjoint shortest paths that each pair may use.")
+]
 OptimumOption = Annotated[
     Literal["paths", "links", "none"],
-    typer.Option(help="Seek the greatest sum over the same paths, over all links, or not."),
+    typer.Option(
+        help="How to compute the maximum total throughput. paths: over the paths of the fair "
+        "allocation; links: over any paths, for small cases only; none: skip it."
+    ),
 ]
-Span = Annotated[str | None, typer.Option("--for", help="How long: 10m, 1h... [one instant]")]
-Step = Annotated[str, typer.Option(help="Between two instants.")]
+Span = Annotated[
+    str | None,
+    typer.Option("--for", help="Time span to study, such as 10m or 1h. Default: a single instant."),
+]
+Step = Annotated[str, typer.Option(help="Time step at which the allocation is recomputed.")]
 Packets = Annotated[
-    int, typer.Option(min=0, help="Also send so many packets through nodes, at the first instant.")
+    int,
+    typer.Option(
+        min=0,
+        help="Number of packets to send through simulated nodes, to check the fair rates of the "
+        "first time step. 0 skips the check.",
+    ),
 ]
 
 
@@ -67,9 +102,11 @@ def traffic(
     no_out: NoOut = False,
     json: JsonOption = False,
 ) -> None:
-    """Share the links of a sky among pairs of cities: max-min fairly, and for the greatest sum.
+    """Compute throughput and link load for a traffic matrix.
 
-    Capacities are the link rules isl_rate_bps (100e9) and ground_rate_bps (10e9), each way.
+    Link capacity is allocated to pairs of cities in two ways: max-min fairly, and for maximum total
+    throughput. Set the capacities, in bit/s per direction, with --link isl_rate_bps=... (default
+    100e9) and --link ground_rate_bps=... (default 10e9).
 
     Example: meshsim traffic --constellation starlink-1 --paths 4
 
@@ -90,7 +127,8 @@ def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
     step = parse_step(options["step"])
     if options["packets"] and (rain or options["paths"] > 1):
         message = (
-            "nodes send along one path under a clear sky: --packets takes no --paths or --rain"
+            "--packets cannot be combined with --paths or --rain: simulated nodes use a single "
+            "path and have no rain fade"
         )
         raise InputError("bad-options", message)
     study, demand, has_cities = _demand(command, options)
@@ -106,7 +144,12 @@ def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
 def _demand(
     command: StudyCommand, options: dict[str, Any]
 ) -> tuple[Study, Callable[[int], Demand], bool]:
-    """The study with the stations of the demand, the demand by instant, and whether of cities."""
+    """Build the traffic demand that the options describe.
+
+    Returns:
+        The study with the demand's ground stations added, a function that gives the demand at an
+            instant, and whether the bundled list of cities was used (which must then be credited).
+    """
     from sim.research.demand import gravity_demand, own_demand, read_demand, stations_of
     from sim.research.inputs import load_function, parse_rate
     from sim.research.population import largest_cities
@@ -133,6 +176,7 @@ def _demand(
 
 
 SHOWN_MAX = 12
+"""Maximum number of time steps in the printed table. Longer studies show every n-th step."""
 
 
 def _show(summary: dict[str, Any]) -> None:

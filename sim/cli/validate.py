@@ -1,4 +1,4 @@
-"""`meshsim validate`: measured round trips beside predicted ones, and what the model lacks."""
+"""`meshsim validate`: compares measured round-trip times with the model's predictions."""
 
 from __future__ import annotations
 
@@ -18,17 +18,56 @@ from sim.cli.options import JsonOption
 from sim.cli.studies import Gateways, NoOut, Out, StudyCommand, format_value, studying
 from sim.report.study_folder import Findings
 
-File = Annotated[Path, typer.Argument(help="Of LENS, RIPE Atlas, WetLinks, irtt or ping -D.")]
-Terminal = Annotated[str, typer.Option(help="Where the dish stood: a city or 48.46,-123.31.")]
-Pop = Annotated[str, typer.Option(help="Its point of presence: a city or a point.")]
-Server = Annotated[str | None, typer.Option(help="Where the target stood [at the PoP].")]
-Series = Annotated[str | None, typer.Option(help="Which probe, target or hop of the file.")]
-From = Annotated[str | None, typer.Option("--at", help="The start, or +2h [the first probe].")]
+File = Annotated[
+    Path,
+    typer.Argument(
+        help="File of measured round-trip times from LENS, RIPE Atlas, WetLinks, irtt or `ping "
+        "-D`. The format is detected automatically."
+    ),
+]
+Terminal = Annotated[
+    str,
+    typer.Option(
+        help="Location of the user terminal that took the measurements: a city, or LAT,LON in "
+        "degrees, such as 48.46,-123.31."
+    ),
+]
+Pop = Annotated[
+    str,
+    typer.Option(
+        help="Location of the terminal's point of presence (PoP): a city, or LAT,LON in degrees."
+    ),
+]
+Server = Annotated[
+    str | None,
+    typer.Option(
+        help="Location of the server that was probed: a city, or LAT,LON in degrees. Default: the "
+        "point of presence."
+    ),
+]
+Series = Annotated[
+    str | None,
+    typer.Option(help="Name of the probe, target or hop to use, if the file contains several."),
+]
+From = Annotated[
+    str | None,
+    typer.Option(
+        "--at",
+        help="Start of the comparison: a time, or an offset from the first probe such as +2h. "
+        "Default: the first probe.",
+    ),
+]
 Span = Annotated[
-    str | None, typer.Option("--for", help="How long [to the last probe, at most 6h].")
+    str | None,
+    typer.Option(
+        "--for",
+        help="Time span to compare, such as 30m. Default: up to the last probe, but at most 6 "
+        "hours.",
+    ),
 ]
 
 SPAN_NS = 6 * HOUR
+"""Longest span of measurements that is compared if `--for` is not given."""
 
 
 def validate(
@@ -48,9 +87,10 @@ def validate(
     no_out: NoOut = False,
     json: JsonOption = False,
 ) -> None:
-    """Set measured round trips beside predicted ones, and say what the model lacks.
+    """Compare measured round-trip times with predicted ones.
 
-    Without --stations the only gateway is at the PoP.
+    The command also explains which effects the model lacks, and how large they are in the data.
+    Without --stations, it assumes a single gateway at the point of presence (PoP).
 
     Example: meshsim validate ping.txt --terminal 48.5,-123.3 --pop Seattle --catalog day.tle
     """
@@ -69,7 +109,7 @@ def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
     first, last = (measured.sent_at[[0, -1]] // SECOND * SECOND).tolist()
     start = parse_time(options["at"], first) if options["at"] else first
     if start > last:
-        raise InputError("bad-window", f"the last probe is of {format_time(last)}: change --at")
+        raise InputError("bad-window", f"--at is after the last probe, at {format_time(last)}")
     duration = options["duration"] or f"{min(last - start + SECOND, SPAN_NS) // SECOND}s"
     study = command.open((), duration, start)
     assumed = {"gateway_at_pop": not study.sky.stations, "preset": bool(options["constellation"])}
@@ -83,16 +123,24 @@ def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
 
 
 def _lacks(summary: dict[str, Any], *, gateway_at_pop: bool, preset: bool) -> Iterator[str]:
-    """Sentences, each with the figure that shows it."""
+    """Yield a finding for each effect that the model lacks, with its measured size if known.
+
+    The "floor" is the minimum round-trip time in a 15 s slot.
+
+    Args:
+        gateway_at_pop: No gateways were given, so one was assumed at the point of presence.
+        preset: The orbits came from a preset instead of a catalogue of real satellites.
+    """
     if summary["unexplained_ms"] > 0:
         yield (
-            f"Ground and radio: the floor is {summary['unexplained_ms']:.1f} ms above light. The "
-            "model has no frames, no processing, and only straight fibre from gateway to PoP."
+            f"Ground and radio: the floor is {summary['unexplained_ms']:.1f} ms above the light "
+            "time. The model has no radio framing or processing delay, and assumes straight fibre "
+            "from gateway to PoP."
         )
     if below := summary["slots_below_quickest"]:
         yield (
-            f"A shorter way: in {below:,} of the slots the floor is below the quickest path "
-            "of this sky. Check the places, and name nearer gateways or more shells."
+            f"A shorter path: in {below:,} of the slots the floor is below the quickest path "
+            "in this constellation. Check the places, and name nearer gateways or more shells."
         )
     if gateway_at_pop:
         yield "Gateways: one was assumed at the PoP. Name the real ones with --stations."
@@ -107,10 +155,11 @@ def _lacks(summary: dict[str, Any], *, gateway_at_pop: bool, preset: bool) -> It
             f"to slot, the prediction by {summary['predicted_step_ms']:.1f} ms."
         )
     if preset:
-        yield "Orbits: a preset is not where the satellites were. --catalog takes that day's."
+        yield "Orbits: a preset only approximates the real orbits. Use --catalog with that day's."
 
 
 def _scheduling(peaks: dict[str, Any] | None) -> str:
+    """Describe the moments within the 15 s slot at which delay and loss peak."""
     if peaks is None:
         return "too few probes, or too coarse times, to see it"
     seen = []

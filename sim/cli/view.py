@@ -1,4 +1,4 @@
-"""`meshsim view`: plays a finished run in the dashboard."""
+"""`meshsim view`: plays back a finished run in the dashboard."""
 
 from __future__ import annotations
 
@@ -19,26 +19,36 @@ from sim.report.run_scene import RunScene
 
 def view(
     folder: Annotated[
-        Path, typer.Argument(help="Folder of `meshsim run`, or of one run of a sweep.")
+        Path,
+        typer.Argument(
+            help="Folder written by `meshsim run`, or the folder of one run within a sweep."
+        ),
     ],
     run_code: Annotated[
-        bool, typer.Option("--run-code", help="Run the link policy and routing rule that it holds.")
+        bool,
+        typer.Option(
+            "--run-code",
+            help="Allow the Python link policy and routing rule saved with the run to execute. "
+            "Without this option, only the start of such a run is shown.",
+        ),
     ] = False,
     no_open: NoOpen = False,
     port: Port = None,
     json: JsonOption = False,
 ) -> None:
-    """Play a run in a browser, until Ctrl-C.
+    """Play back a finished run in the browser dashboard.
+
+    The command serves the dashboard until you press Ctrl-C.
 
     Example: meshsim view runs/quickstart-heap-1
     """
-    from meshd.api.routes import Operation, control_app  # trio: not before it is needed
+    from meshd.api.routes import Operation, control_app  # trio is slow to import
     from meshd.dashboard.server import serve_page
 
     try:
         with working("reading the run"):
             run = RunScene(read_run(folder), run_code)
-        print_status(*filter(None, (run.note, "Ctrl-C ends it")))
+        print_status(*filter(None, (run.note, "Press Ctrl-C to stop")))
         operations = (
             Operation("GET", "/v1/scene", "", run.scene),
             Operation("GET", "/v1/scene/frame", "", run.frame),

@@ -1,14 +1,13 @@
-"""What people read of one run: its folder, its page and its plots.
+"""Saves the results of a run as a folder with data files, an HTML report and plots.
 
-`write_run` (run_folder.py) writes a folder whole or not at all, and `read_run` reads it back:
+`write_run` in `run_folder.py` writes the folder atomically, and `read_run` reads it back. It
+contains:
 
-====================  ==========================================================
-result.json           metrics, expectations, versions, and the scenario as run
-outcome.msgpack.gz    the `Outcome`, from which page and plots are drawn
-samples.csv           metrics over time; packets.csv and jobs.csv beside it
-map.json              positions and links at the start
-trace.gz              every event and effect (heap and full drivers)
-scenario.toml         the file that was run, and its script if it has one
-report.html           the page (run_report.py)
-====================  ==========================================================
+- `result.json`: metrics, expectations, versions, and the scenario as it was run.
+- `outcome.msgpack.gz`: the `Outcome`, from which the report and plots are drawn.
+- `samples.csv`, `packets.csv`, `jobs.csv`: metrics over time, packets, and job events.
+- `map.json`: node positions and links at the start.
+- `trace.gz`: every event and effect (heap and full drivers only).
+- `scenario.toml`: the scenario file, with its script next to it if it has one.
+- `report.html`: the report, built by `run_report.py`.
 """

@@ -1,6 +1,7 @@
-"""Files and folders that appear whole or not at all, also where many machines share a disk.
+"""Writes result files and folders atomically, even on a disk that many machines share.
 
-A draft lies beside its place, under a hidden name that no other process has.
+The data first goes to a draft: a hidden temporary file or folder next to the target, with a name
+unique to the process. The draft is then renamed to the target.
 """
 
 from __future__ import annotations
@@ -17,11 +18,16 @@ from protocols.errors import InputError
 
 
 def unwritable(path: Path, error: OSError) -> InputError:
+    """Convert an `OSError` from writing `path` into the error "folder-unwritable"."""
     return InputError("folder-unwritable", f"cannot write {path}: {error.strerror or error}")
 
 
 def check_writable(folder: Path) -> None:
-    """Raises InputError "folder-unwritable" unless files can be made in a folder, or it can be."""
+    """Check that files can be written in a folder or, if it is missing, in its nearest ancestor.
+
+    Raises:
+        InputError: "folder-unwritable" if a small test file cannot be written.
+    """
     try:
         nearest = next(each for each in (folder, *folder.absolute().parents) if each.exists())
         with tempfile.TemporaryFile(dir=nearest, prefix=".", buffering=0) as probe:
@@ -31,7 +37,11 @@ def check_writable(folder: Path) -> None:
 
 
 def replace_file(path: Path, data: bytes) -> None:
-    """Raises InputError "folder-unwritable"."""
+    """Create or replace a file atomically.
+
+    Raises:
+        InputError: "folder-unwritable".
+    """
     try:
         with replacing_file(path) as file:
             file.write(data)
@@ -41,11 +51,14 @@ def replace_file(path: Path, data: bytes) -> None:
 
 @contextmanager
 def replacing(path: Path) -> Iterator[Path]:
-    """A new folder that replaces `path` if the block ends without an error.
+    """Yield an empty temporary folder that replaces `path` if the block ends without an error.
 
-    Raises InputError "folder-unwritable".
+    If `path` cannot be renamed, the new files are moved into it one at a time instead.
+
+    Raises:
+        InputError: "folder-unwritable".
     """
-    path = path.resolve()  # `.` has no name, and a link is not what it leads to
+    path = path.resolve()  # `.` has no name, and a symlink's target is what must be replaced
     fresh = draft_of(drafts_folder(path) / path.name)
     old = draft_of(path, "old")
     try:
@@ -66,7 +79,11 @@ def replacing(path: Path) -> Iterator[Path]:
 
 
 def drafts_folder(path: Path) -> Path:
-    """Beside a folder; inside one that cannot be renamed, as a volume of a container cannot."""
+    """Return the folder in which to create the temporary copy of the folder `path`.
+
+    This is normally its parent. It is `path` itself if that cannot be renamed, as with a mounted
+    container volume or the working directory.
+    """
     path = path.resolve()
     if not os.access(path, os.X_OK):
         return path.parent
@@ -75,7 +92,7 @@ def drafts_folder(path: Path) -> Path:
 
 
 def _move_up(draft: Path) -> None:
-    """File by file, in the order in which they were written."""
+    """Move a draft folder's files into its parent, in the order in which they were written."""
     for each in sorted(draft.iterdir(), key=lambda each: each.stat().st_mtime_ns):
         shutil.rmtree(draft.parent / each.name, ignore_errors=True)
         each.replace(draft.parent / each.name)

@@ -1,4 +1,4 @@
-"""`CITATION.md`: how to cite and to repeat what a folder holds."""
+"""Writes `CITATION.md`, which explains how to reproduce and cite the results in a folder."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from collections.abc import Iterable, Mapping
 from pathlib import Path
 
 CITATION_FILE = "CITATION.md"
+"""Name of the file with citation and reproduction instructions in a result folder."""
 
 _BIBTEX = """\
 @software{{meshd,
@@ -15,12 +16,19 @@ _BIBTEX = """\
   version = {{{version}}},
   license = {{Apache-2.0}}
 }}"""
+"""Template of meshd's BibTeX entry, with a `version` field for `str.format`."""
 
 
 def write_citation(
     folder: Path, command: str, versions: Mapping[str, str], credits: Iterable[str] = ()
 ) -> None:
-    """`credits` name the data and methods of others that the results rest on."""
+    """Write `CITATION.md` into a result folder.
+
+    Args:
+        command: The command that reproduces the results.
+        versions: Software versions by package name, which must include "meshd".
+        credits: References to third-party data and methods that the results depend on.
+    """
     parts = [
         "# Repeat",
         _fenced(command, "sh"),
@@ -34,6 +42,6 @@ def write_citation(
 
 
 def _fenced(text: str, language: str) -> str:
-    """The fence is longer than any run of backticks in the text."""
+    """Wrap text in a Markdown code fence that is longer than any run of backticks in it."""
     fence = "`" * max([3, *(len(run) + 1 for run in re.findall("`+", text))])
     return f"{fence}{language}\n{text}\n{fence}"

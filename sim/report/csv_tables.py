@@ -1,4 +1,4 @@
-"""Samples, packets and jobs of an outcome as CSV, for pandas, R and spreadsheets."""
+"""Exports a run's samples, packets and jobs as CSV, for pandas, R and spreadsheets."""
 
 from __future__ import annotations
 
@@ -14,20 +14,26 @@ from protocols.types import MICROSECOND, MILLISECOND, SECOND, Duration, Instant
 from sim.outcomes.outcome import JobOutcome, Outcome, PacketOutcome
 
 SAMPLES = ("at_ns", "after_s", "metric", "subject", "value")
+"""Column names of `samples.csv`, which has one row per sampled value."""
+
 PACKETS = (
     *("packet", "source", "destination", "port", "size_bytes", "sent_at_ns", "sent_after_s"),
     *("predicted_at_ns", "arrived_at_ns", "latency_ms", "excess_us", "lost"),
     *("sending_us", "queued_us", "waited_us"),
     *("path", "predicted_path"),
 )
+"""Column names of `packets.csv`, which has one row per packet."""
+
 JOBS = ("job", "name", "node", "at_ns", "after_s", "what", "shard", "holder", "code")
+"""Column names of `jobs.csv`, which has one row per event of a job or shard."""
 
 
 def write_tables(folder: Path, outcome: Outcome) -> None:
-    """Write `samples.csv`, `packets.csv` and `jobs.csv` (a row a step of a shard), as in RFC 4180.
+    """Write `samples.csv`, `packets.csv` and `jobs.csv` into a folder, in RFC 4180 format.
 
-    `_ns` are nanoseconds since 1970 UTC, `after_s` seconds since the run's start. An empty field
-    was not measured. `held` and `shards_held` have no row for a node where they are 0.
+    Columns ending in `_ns` are nanoseconds since 1970 UTC, and `after_s` is seconds since the start
+    of the run. An empty field means not measured. The metrics `held` and `shards_held` have no row
+    for a node while their value there is 0.
     """
     start = outcome.start
     rows: Iterable[tuple[Any, ...]] = (
@@ -40,11 +46,13 @@ def write_tables(folder: Path, outcome: Outcome) -> None:
 
 
 def write_rows(path: Path, header: tuple[str, ...], rows: Iterable[tuple[Any, ...]]) -> None:
+    """Write a CSV file, escaping text that a spreadsheet would treat as a formula."""
     with path.open("w", encoding="utf-8", newline="") as file:
         _write(file, header, rows)
 
 
 def as_csv(header: tuple[str, ...], rows: Iterable[tuple[Any, ...]]) -> bytes:
+    """Return a table as UTF-8 CSV, escaping text that a spreadsheet would treat as a formula."""
     _write(text := io.StringIO(newline=""), header, rows)
     return text.getvalue().encode()
 

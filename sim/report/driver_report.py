@@ -1,4 +1,4 @@
-"""The page that compares one scenario under several drivers."""
+"""Builds the HTML report that compares one scenario's results under several drivers."""
 
 from __future__ import annotations
 
@@ -25,9 +25,15 @@ def write_driver_report(
     agreements: Sequence[ParityResult],
     runs: Mapping[DriverName, Path],
 ) -> Path:
-    """Write the page into `folder`. It links to the pages in `runs`, the folders of the drivers.
+    """Write the report that compares drivers into `folder`, and return the report's path.
 
-    Raises InputError "folder-unwritable".
+    Args:
+        results: One result per driver, starting with the reference driver.
+        agreements: The comparison of each further driver with the reference driver.
+        runs: Each driver's run folder, whose own report is linked.
+
+    Raises:
+        InputError: "folder-unwritable".
     """
     drivers = tuple(result.driver for result in results)
     text = html.page(
@@ -37,7 +43,7 @@ def write_driver_report(
         html.section("Expectations", _expectations(results)),
         html.section("Results", html.table(("", *drivers), driver_rows(results))),
         html.section("Parity", _parity(drivers, agreements)),
-        html.section("Page of each driver", _links(folder, runs)),
+        html.section("Report for each driver", _links(folder, runs)),
     )
     try:
         folder.mkdir(parents=True, exist_ok=True)
@@ -53,15 +59,17 @@ def _header(
 ) -> str:
     met = all(result.met for result in results) and all(parity.holds for parity in agreements)
     facts = f"seed {results[0].seed} · {results[0].nodes:,} nodes · {results[0].sim_seconds:,g} s"
+    verdict = html.verdict(
+        met, "As expected, and all drivers agree", "Expectations not met, or drivers disagree"
+    )
     return (
         f'<header><h1>{escape(scenario.name)}</h1><p class="facts">{escape(facts)} of mission time'
-        f'</p><p class="verdict">{html.verdict(met, "As expected, and alike", "Not so")}</p>'
-        "</header>"
+        f'</p><p class="verdict">{verdict}</p></header>'
     )
 
 
 def _expectations(results: Sequence[RunResult]) -> str:
-    """A row for each clause, with the value that each driver measured."""
+    """Return HTML tables of each expectation's value per driver, and of any failed claims."""
     rows = []
     for clauses in zip(*(result.expectations for result in results), strict=True):
         values = [(item.met, format_number(item.measured)) for item in clauses]
@@ -76,14 +84,17 @@ def _expectations(results: Sequence[RunResult]) -> str:
 
 def _parity(drivers: TextRow, agreements: Sequence[ParityResult]) -> str:
     verdicts = (
-        html.verdict(parity.holds, "agrees", "disagrees" if parity.differences else "not in time")
+        html.verdict(
+            parity.holds, "agrees", "disagrees" if parity.differences else "timing differs"
+        )
         for parity in agreements
     )
     rows = [("", "", *verdicts), *parity_rows(agreements)]
     differences = [(text,) for parity in agreements for text in parity.differences]
     method = (
-        f"Each packet and job compared with the {drivers[0]} driver's: routes, hops, refusals, "
-        "holders, results. Times are of the median, of one in a hundred, and the largest."
+        f"Every packet and job is compared with its counterpart under the {drivers[0]} driver: "
+        "routes, hops, refusals, the nodes that held each shard, and results. Time differences "
+        "are given as median / 99th percentile / maximum."
     )
     table = html.table(("", *drivers), rows)
     return html.paragraph(method) + table + html.table(("different",), differences)

@@ -1,4 +1,7 @@
-"""Results of several drivers as rows, with a column for each driver. Imports no matplotlib."""
+"""Formats the results of several drivers as table rows, with one column per driver.
+
+Both the terminal output and the HTML report use these rows, so this module avoids matplotlib.
+"""
 
 from __future__ import annotations
 
@@ -17,16 +20,17 @@ METRICS_SHOWN = (
     *("latency_ms_p50", "latency_ms_p99", "excess_us_p50", "excess_us_p99"),
     *("jobs_completed", "shards_delivered", "shards_replaced", "job_s_worst"),
 )
+"""Metrics that appear in the table that compares drivers, in order."""
 
 
 def driver_rows(results: Sequence[RunResult]) -> list[TextRow]:
-    """The main metrics and the wall time."""
+    """Return a row for each main metric and one for wall time, with a column per driver."""
     rows = [(name, *(f"{result.metrics[name]:g}" for result in results)) for name in METRICS_SHOWN]
     return [*rows, ("wall, s", *(f"{result.wall_seconds:.1f}" for result in results))]
 
 
 def parity_rows(agreements: Sequence[ParityResult]) -> list[TextRow]:
-    """How each other driver compares with the first, whose column is empty."""
+    """Return rows that show how each driver's decisions and timing differ from the first's."""
     return [
         (
             "decisions compared",
@@ -45,6 +49,9 @@ def parity_rows(agreements: Sequence[ParityResult]) -> list[TextRow]:
 
 
 def _spread(values: list[Duration]) -> str:
-    """p50, p99 and the largest by magnitude, with their signs: a negative value is early."""
+    """Format the p50, p99 and maximum of time differences in ms, ranked by absolute value.
+
+    The signs are kept: a negative value means earlier than under the first driver.
+    """
     ordered = sorted(values, key=abs)
     return " / ".join(f"{percentile(ordered, p) / MILLISECOND:.3f}" for p in (50, 99, 100)) or "-"

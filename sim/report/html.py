@@ -1,4 +1,4 @@
-"""Builds HTML pages that load nothing: styles, plots and the dashboard are inline."""
+"""Builds self-contained HTML pages, with the styles, plots and dashboard all inline."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from sim.report.plotting import Plot, svg_of
 from sim.report.units import format_number
 
 _STYLE = Path(__file__).with_name("page.css")
+"""Path of the style sheet that is embedded in every page."""
 
 
 def page(title: str, *parts: str) -> str:
-    """A whole document."""
+    """Return a complete HTML document whose body consists of the HTML fragments `parts`."""
     head = (
         '<meta charset="utf-8">'
         f'<meta http-equiv="Content-Security-Policy" content="{content_policy()}">'
@@ -28,7 +29,7 @@ def page(title: str, *parts: str) -> str:
 
 
 def section(title: str, *parts: str) -> str:
-    """A heading and its parts; "" if all parts are empty."""
+    """Return an HTML section with a heading and the given fragments, or "" if all are empty."""
     body = "\n".join(part for part in parts if part)
     return f"<section><h2>{escape(title)}</h2>\n{body}\n</section>" if body else ""
 
@@ -38,7 +39,7 @@ def paragraph(text: str) -> str:
 
 
 def question_block(question: str, method: str, expectation: str) -> str:
-    """Question, method and expectation side by side."""
+    """Return HTML that shows a scenario's question, method and expectation side by side."""
     parts = (("Question", question), ("Method", method), ("Expectation", expectation))
     return (
         '<div class="asked">'
@@ -48,7 +49,7 @@ def question_block(question: str, method: str, expectation: str) -> str:
 
 
 def key_figures(rows: Iterable[tuple[str, str, str]]) -> str:
-    """The most important metrics: (heading, value, unit or remark)."""
+    """Return HTML tiles for the headline metrics, each given as (heading, value, unit)."""
     items = "".join(
         f"<div><dt>{escape(title)}</dt><dd>{escape(value)} <small>{escape(unit)}</small></dd></div>"
         for title, value, unit in rows
@@ -57,7 +58,10 @@ def key_figures(rows: Iterable[tuple[str, str, str]]) -> str:
 
 
 def table(header: Sequence[str], rows: Iterable[Sequence[str | float]]) -> str:
-    """Numbers are aligned right. Cells of type `Markup` are not escaped."""
+    """Return an HTML table, or "" if there are no rows.
+
+    Numbers are formatted and right-aligned. Strings are escaped unless they are of type `Markup`.
+    """
     lines = [_row(row) for row in rows]
     if not lines:
         return ""
@@ -69,7 +73,7 @@ def table(header: Sequence[str], rows: Iterable[Sequence[str | float]]) -> str:
 
 
 class Markup(str):
-    """Text that is already HTML."""
+    """A string that is already HTML, and which `table` therefore does not escape."""
 
     __slots__ = ()
 
@@ -79,12 +83,16 @@ def code(text: str) -> Markup:
 
 
 def verdict(met: bool, yes: str, no: str) -> Markup:
+    """Return HTML with a green tick and the text `yes` if `met`, else a red cross and `no`."""
     mark, text, colour = ("✓", yes, "good") if met else ("✗", no, "bad")
     return Markup(f'<span class="{colour}">{mark} {escape(text)}</span>')
 
 
 def figures(plots: Iterable[Plot]) -> str:
-    """Plots with title and caption. Narrow plots are set in two columns where there is room."""
+    """Return HTML for plots with their titles and captions.
+
+    Plots that are not marked as wide are laid out in two columns if the window has room.
+    """
     runs = groupby(plots, key=lambda plot: plot.wide)
     return "\n".join(
         f'<div class="{"wide" if wide else "narrow"}">{"".join(map(_figure, run))}</div>'

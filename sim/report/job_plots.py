@@ -1,4 +1,4 @@
-"""Gantt charts: all jobs of a run, and which node held which shard of a job when."""
+"""Draws Gantt charts of a run's jobs, and of which node held each shard at what time."""
 
 from __future__ import annotations
 
@@ -11,22 +11,28 @@ from sim.report.plotting import BLUE, GREEN, GREY, RED, Axes, FigureSize, Plot, 
 from sim.report.time_plots import draw_timeline
 
 JOBS_MAX = 6
-"""Jobs that have a chart of their own."""
+"""Maximum number of jobs that get their own chart of shards."""
 SHARDS_MAX = 200
+"""Maximum number of shards shown in one job's chart."""
+
 NAMED_MAX = 40
+"""Maximum number of rows for which a chart still shows job, shard and node labels."""
+
 OVERVIEW_MAX = 200
+"""Maximum number of jobs shown in the overview chart."""
 
 PHASES = {"offered": GREY, "held": BLUE, "finished": GREEN}
-"""Phases by the step that begins them, with their colours."""
+"""Bar colour of each shard phase, keyed by the job event that starts the phase."""
 LABELS = {
     "offered": "offered",
     "held": "held: queued or running",
-    "finished": "finished: result on its way",
+    "finished": "finished: result in transit",
 }
+"""Legend text for each shard phase."""
 
 
 class ShardSpan(NamedTuple):
-    """A shard in one phase at one holder."""
+    """One bar of a Gantt chart: the interval that a shard spent in one phase on one node."""
 
     shard: int
     phase: str
@@ -36,7 +42,11 @@ class ShardSpan(NamedTuple):
 
 
 def spans_of(job: JobOutcome, until: Instant) -> list[ShardSpan]:
-    """The phases of every shard. Those that have not ended by `until` end there."""
+    """Return the phase intervals of all shards of a job, sorted by shard.
+
+    A phase that never ended is cut off at the end of the job, or at `until` if the job is still
+    running.
+    """
     current: dict[int, JobEvent] = {}
     spans = []
     for step in job.steps:
@@ -54,6 +64,7 @@ def spans_of(job: JobOutcome, until: Instant) -> list[ShardSpan]:
 
 
 def job_plots(outcome: Outcome, clock: TimeAxis) -> list[Plot]:
+    """Return an overview chart if there are several jobs, and shard charts for the first jobs."""
     jobs = [job for job in outcome.jobs if any(step.shard is not None for step in job.steps)]
     overview = [_overview(outcome, clock)] if len(outcome.jobs) > 1 else []
     return [*overview, *(_shards(job, outcome, clock) for job in jobs[:JOBS_MAX])]
@@ -74,7 +85,7 @@ def _overview(outcome: Outcome, clock: TimeAxis) -> Plot:
         axes.grid(visible=False, axis="y")
         draw_timeline(axes, clock, outcome)
 
-    caption = "From submit to end: green completed, red failed, grey neither."
+    caption = "Each bar spans a job's lifetime. Green: completed; red: failed; grey: neither."
     return Plot("jobs", "Jobs", caption, paint, FigureSize(height_in=_height(len(jobs))))
 
 
@@ -115,8 +126,9 @@ def _shards(job: JobOutcome, outcome: Outcome, clock: TimeAxis) -> Plot:
 
     code = f", {job.code}" if job.code else ""
     caption = (
-        f"Submitted at {job.node}; {job.status}{code}. Times are those at which the job's "
-        "coordinator learned of a step: later by the light time. Names are holders."
+        f"Submitted at {job.node}; {job.status}{code}. Times show when the job's "
+        "coordinator learned of each step, so they include the propagation delay. Each bar is "
+        "labelled with the node that held the shard."
     )
     title = f"Shards of {job.name or job.job}"
     size = FigureSize(8.6, _height(len(shown)))
@@ -126,6 +138,7 @@ def _shards(job: JobOutcome, outcome: Outcome, clock: TimeAxis) -> Plot:
 def _holders(
     axes: Axes, clock: TimeAxis, row_of: dict[int, int], spans: Iterable[ShardSpan]
 ) -> None:
+    """Label each "held" bar with the name of the node that held the shard."""
     for span in spans:
         if span.phase == "held":
             place = (clock.after(span.begin), row_of[span.shard])

@@ -1,4 +1,7 @@
-"""Positions and links of a run's nodes at its start: `map.json`. Imports no matplotlib."""
+"""Captures node positions and links at the start of a run, for `map.json`.
+
+The drawing code is in `map_plot.py`, so that this module does not need to import matplotlib.
+"""
 
 from __future__ import annotations
 
@@ -10,10 +13,11 @@ from protocols.types import Instant
 from sim.scenario.topology import Topology
 
 LINKS_MAX = 50_000
+"""Maximum number of links stored in `map.json`. Any further links are omitted."""
 
 
 class NodePosition(msgspec.Struct, frozen=True):
-    """A node. Its position is None without a sky."""
+    """A node's name, kind and geodetic position. The coordinates are None if it has none."""
 
     name: str
     kind: str
@@ -23,19 +27,24 @@ class NodePosition(msgspec.Struct, frozen=True):
 
 
 class MapData(msgspec.Struct, frozen=True):
-    """Nodes, and links as pairs of indices into them. Cables are links too."""
+    """A snapshot of the network at the instant `at`, as stored in `map.json`."""
 
     at: Instant
     places: tuple[NodePosition, ...]
     links: tuple[tuple[int, int], ...]
+    """The open contacts and the cables, as pairs of indices into `places`."""
 
     @property
     def has_orbits(self) -> bool:
+        """Whether any node has a position, so that the network can be drawn on a world map."""
         return any(place.latitude_deg is not None for place in self.places)
 
 
 def map_data_of(topology: Topology, at: Instant) -> MapData:
-    """The map at an instant. A satellite that cannot be propagated has no position."""
+    """Return the node positions and links at an instant.
+
+    A satellite whose orbit cannot be propagated to that instant gets no position.
+    """
     index = {name: number for number, name in enumerate(topology.names)}
     links = [(index[a], index[b]) for a, b, _ in topology.cables]
     plan = topology.plan

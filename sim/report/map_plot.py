@@ -1,4 +1,4 @@
-"""The constellation on a world map, as it is when a run starts."""
+"""Draws the constellation on a world map, as it is at the start of a run."""
 
 from __future__ import annotations
 
@@ -28,17 +28,21 @@ from sim.report.plotting import (
 )
 
 LAND_FILE = Path(__file__).with_name("land.json")
-"""Natural Earth's land at 1:110 million (public domain), simplified; the file says how far."""
+"""Path of the land outlines, simplified from Natural Earth 1:110m (public domain).
+
+The file itself records how much they were simplified.
+"""
 
 NAMES_MAX = 60
+"""Maximum number of stations or nodes for which the map still shows name labels."""
 
 Point: TypeAlias = tuple[float, float]
-"""Longitude and latitude in degrees."""
+"""A position on the map, as (longitude, latitude) in degrees."""
 
 
 @cache
 def land() -> tuple[tuple[Point, ...], ...]:
-    """The outlines of the continents and large islands."""
+    """Return the outlines of the continents and large islands as polygons."""
     rings = json.loads(LAND_FILE.read_text(encoding="utf-8"))["rings"]
     return tuple(
         tuple((ring[i] / 5, ring[i + 1] / 5) for i in range(0, len(ring), 2)) for ring in rings
@@ -46,14 +50,17 @@ def land() -> tuple[tuple[Point, ...], ...]:
 
 
 def map_plot(chart: MapData, outcome: Outcome) -> list[Plot]:
-    """A world map, or a ring of members without orbits."""
+    """Return the map of the network as a list of one plot, or an empty list without nodes.
+
+    Nodes are drawn on a world map if they have positions, and in a circle otherwise.
+    """
     if not chart.places:
         return []
     if not chart.has_orbits:
-        caption = f"{len(chart.places)} members in a ring, and the links planned at the start."
+        caption = f"{len(chart.places)} nodes, drawn in a circle, and their links at the start."
         return [Plot("map", "The mesh", caption, lambda axes: _ring(axes, chart))]
     satellites = sum(place.kind == "satellite" for place in chart.places)
-    # The first packet that was relayed.
+    # Highlight the path of the first packet that took more than one hop.
     path = next((packet.path for packet in outcome.packets if len(packet.path) > 2), ())
     caption = (
         f"{satellites} satellites and {len(chart.places) - satellites} stations at "
@@ -61,8 +68,10 @@ def map_plot(chart: MapData, outcome: Outcome) -> list[Plot]:
         "planned then."
     )
     if path:
-        caption += f" In red the path of the first relayed packet, {path[0]} to {path[-1]}, "
-        caption += "through the positions of its nodes at the start."
+        caption += (
+            f" The red line is the path of the first relayed packet, {path[0]} to {path[-1]}, "
+        )
+        caption += "drawn through the positions that its nodes had at the start."
 
     def paint(axes: Axes) -> None:
         _world(axes, chart, path)
@@ -122,7 +131,10 @@ def _dots(axes: Axes, places: list[NodePosition]) -> None:
 
 
 def stretches(a: Point, b: Point) -> list[list[Point]]:
-    """The shorter straight line between two points of the map; two lines if it crosses 180°."""
+    """Return the segments that join two map points the shorter way around the Earth.
+
+    There are two segments if the line crosses the antimeridian, and one otherwise.
+    """
     (x, y) = a
     (u, v) = b
     if abs(u - x) <= 180:
@@ -137,6 +149,7 @@ def stretches(a: Point, b: Point) -> list[list[Point]]:
 
 
 def _ring(axes: Axes, chart: MapData) -> None:
+    """Draw nodes that have no positions in a circle, with their links."""
     count = len(chart.places)
     turn = [math.tau * number / count for number in range(count)]
     points = [(math.sin(angle), math.cos(angle)) for angle in turn]

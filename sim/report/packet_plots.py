@@ -1,4 +1,4 @@
-"""Plots of packets: latency against its prediction, the difference, and paths."""
+"""Plots a run's packets: measured and predicted latency, their difference, and path changes."""
 
 from __future__ import annotations
 
@@ -25,10 +25,11 @@ from sim.report.plotting import (
 from sim.report.time_plots import draw_timeline
 
 PAIRS_MAX = 24
+"""Maximum number of source and destination pairs in the plot of paths, busiest first."""
 
 
 def packet_plots(outcome: Outcome, clock: TimeAxis) -> list[Plot]:
-    """Latency, excess and paths, each when there is a packet to show."""
+    """Return the plots of latency, excess latency and paths, omitting any without data."""
     plots = (_latency(outcome, clock), _excess(outcome, clock), _paths(outcome, clock))
     return [plot for plot in plots if plot is not None]
 
@@ -63,8 +64,8 @@ def _latency(outcome: Outcome, clock: TimeAxis) -> Plot | None:
         legend(axes)
 
     caption = (
-        f"{len(arrived)} of {len(packets)} packets, by the instant they were sent. A dot within "
-        "its ring arrived when the router of its source had predicted."
+        f"{len(arrived)} of {len(packets)} packets arrived; they are plotted by send time. A "
+        "dot inside its ring means that the packet arrived when the source's router predicted."
     )
     if any(packet.port == "ping" for packet in packets):
         caption += " The latency of a ping is its round trip."
@@ -88,8 +89,8 @@ def _excess(outcome: Outcome, clock: TimeAxis) -> Plot | None:
         draw_timeline(axes, clock, outcome)
 
     caption = (
-        "What predictions leave out: transmission, queues, handshakes, failures. The axis is "
-        "linear to 1 µs and logarithmic beyond, if values need it."
+        "Latency that the prediction does not include: transmission time, queueing, handshakes "
+        "and failures. If the values span a wide range, the axis is logarithmic above 1 µs."
     )
     return Plot("excess", "Beyond prediction", caption, paint)
 
@@ -113,10 +114,14 @@ def _paths(outcome: Outcome, clock: TimeAxis) -> Plot | None:
         axes.grid(visible=False, axis="y")
         draw_timeline(axes, clock, outcome)
 
-    more = f" The {PAIRS_MAX} busiest of {len(pairs)} pairs." if len(pairs) > PAIRS_MAX else ""
+    more = (
+        f" Only the {PAIRS_MAX} busiest of {len(pairs)} pairs are shown."
+        if len(pairs) > PAIRS_MAX
+        else ""
+    )
     caption = (
-        f"A dot is a packet, its colour the path. A stroke is a change of path: {changes} in "
-        f"all.{more}"
+        f"Each dot is a packet, coloured by its path. Vertical ticks mark path changes ({changes} "
+        f"in total).{more}"
     )
     return Plot(
         "paths",
@@ -128,7 +133,7 @@ def _paths(outcome: Outcome, clock: TimeAxis) -> Plot | None:
 
 
 def _pair(axes: Axes, clock: TimeAxis, row: int, packets: list[PacketOutcome]) -> None:
-    """A row of the plot. Paths have colours in the order of their first packets."""
+    """Draw one pair's row in the plot of paths. Paths get colours in order of first use."""
     colours: dict[tuple[str, ...], str] = {}
     for packet in packets:
         colours.setdefault(packet.path, SERIES[len(colours) % len(SERIES)])
@@ -148,7 +153,7 @@ def _pair(axes: Axes, clock: TimeAxis, row: int, packets: list[PacketOutcome]) -
 
 
 def _changes(packets: list[PacketOutcome]) -> list[PacketOutcome]:
-    """Packets of a pair whose path differs from that of the packet before."""
+    """Return the packets that took a different path than the packet before them."""
     return [packet for before, packet in pairwise(packets) if packet.path != before.path]
 
 
@@ -161,6 +166,6 @@ def _ms(ns: int) -> float:
 
 
 def _wide(values: list[float]) -> bool:
-    """Whether values need a logarithmic axis."""
+    """Return whether the positive values span more than a factor of 30, and need a log axis."""
     positive = [value for value in values if value > 0]
     return bool(positive) and max(positive) > 30 * min(positive)

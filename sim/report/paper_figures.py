@@ -1,7 +1,8 @@
-"""Figures for a paper: as wide as a column, legible in grey, with their TrueType fonts embedded.
+"""Draws publication figures: one column wide, legible in greyscale, with embedded fonts.
 
-A `PaperFigure` is saved as PDF, SVG or PNG. `draw_distributions` and `draw_series` draw what most
-papers show. matplotlib takes a second to import, so that waits until a figure is saved.
+A `PaperFigure` can be saved as PDF, SVG or PNG. `draw_distributions` and `draw_series` draw the
+CDFs and time series that most papers need. matplotlib takes a second to import, so it is imported
+only when a figure is saved.
 """
 
 from __future__ import annotations
@@ -24,24 +25,33 @@ from protocols.errors import InputError
 from sim.report.units import format_number
 
 Axes: TypeAlias = Any
-"""matplotlib's Axes, which has no types."""
+"""A matplotlib `Axes` object, typed as `Any` because matplotlib is not type-checked here."""
 
 COLUMN_IN = 3.33
+"""Width of one column in ACM's two-column format, in inches. It also fits IEEE's."""
+
 PAGE_IN = 7.0
-"""The widths of ACM's two-column format. They fit IEEE's too."""
+"""Width of both columns in ACM's two-column format, in inches. It also fits IEEE's."""
 
 COLOURS = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#000000")
-"""Of Okabe and Ito, which colour-blind readers tell apart."""
+"""Line colours from the Okabe-Ito palette, which colour-blind readers can distinguish."""
 DASHES = ("-", "--", "-.", ":")
+"""Dash patterns that keep lines distinguishable in greyscale."""
+
 GREY = "#777777"
+"""Colour of annotations and reference lines."""
 
 FONT = "STIXGeneral"
-"""It looks like Times, and comes with matplotlib."""
+"""Font of all text in a figure. It resembles Times and ships with matplotlib."""
 
 CONFIDENCE = 0.95
+"""Confidence level of the bands around a CDF."""
+
 CURVE_POINTS = 600
+"""Number of quantiles at which a CDF is drawn."""
+
 OUTLIER_SHARE_MAX = 0.05
-"""An axis leaves out at most this share of the values."""
+"""Largest fraction of the values that may be cut off an axis as outliers."""
 
 _UNITS = {unit: unit for unit in ("s", "ms", "ns", "km", "bytes")} | {
     "us": "µs",
@@ -49,6 +59,7 @@ _UNITS = {unit: unit for unit in ("s", "ms", "ns", "km", "bytes")} | {
     "gbps": "Gb/s",
     "deg": "°",
 }
+"""Unit symbol for each unit word that can occur in a column name."""
 
 _STYLE: Any = {
     "text.parse_math": False,  # names may have dollar signs
@@ -73,19 +84,29 @@ _STYLE: Any = {
     "svg.fonttype": "none",
     "svg.hashsalt": "meshd",
 }
+"""The matplotlib settings (rcParams) for publication figures."""
+
 _NO_DATE: dict[str, Any] = {".pdf": {"CreationDate": None}, ".svg": {"Date": None}, ".png": {}}
+"""Metadata for each supported file suffix. It omits the date, to make files reproducible."""
 
 
 @dataclass(frozen=True, slots=True)
 class PaperFigure:
-    """A figure that `paint` draws into matplotlib's axes. Equal data give equal files."""
+    """A publication figure, defined by a function `paint` that draws on matplotlib axes.
+
+    Its size is in inches. The same data always produces byte-identical files.
+    """
 
     paint: Callable[[Axes], None]
     width_in: float = COLUMN_IN
     height_in: float = 2.1
 
     def save(self, *paths: str | Path) -> None:
-        """Write it in the format of each suffix. Raises "bad-suffix" or "unwritable-file"."""
+        """Write the figure to each path, as PDF, SVG or PNG according to its suffix.
+
+        Raises:
+            MeshError: "bad-suffix" for any other suffix; "unwritable-file" if writing fails.
+        """
         import matplotlib as mpl
         from matplotlib.figure import Figure
 
@@ -96,7 +117,7 @@ class PaperFigure:
                 suffix = path.suffix.lower()
                 out = io.BytesIO()
                 if suffix not in _NO_DATE:
-                    message = f"{path}: a figure is one of {', '.join(_NO_DATE)}"
+                    message = f"{path}: the file name must end in one of {', '.join(_NO_DATE)}"
                     raise InputError("bad-suffix", message)
                 figure.savefig(out, format=suffix[1:], dpi=300, metadata=_NO_DATE[suffix])
                 data = _with_font(out.getvalue()) if suffix == ".svg" else out.getvalue()
@@ -104,7 +125,7 @@ class PaperFigure:
 
 
 def _with_font(svg: bytes) -> bytes:
-    """matplotlib only names the font of an SVG: add the glyphs that its texts use."""
+    """Embed the glyphs that an SVG's text uses, because matplotlib only names the font."""
     from fontTools import subset, ttLib  # type: ignore[import-untyped]
     from matplotlib.font_manager import findfont
 
@@ -123,12 +144,12 @@ def _with_font(svg: bytes) -> bytes:
 
 
 def line_style(number: int) -> dict[str, str]:
-    """The colour and dashes of the n-th line of a figure."""
+    """Return the colour and dash pattern for the n-th line of a figure, counting from 0."""
     return {"color": COLOURS[number % len(COLOURS)], "linestyle": DASHES[number % len(DASHES)]}
 
 
 def add_legend(axes: Axes) -> None:
-    """Above the axes, where it hides nothing, in as many columns as fit."""
+    """Add a legend above the axes, where it hides no data, in as many columns as fit."""
     handles, labels = axes.get_legend_handles_labels()
     if labels:
         entry_in = 0.42 + 0.052 * max(map(len, labels))
@@ -150,10 +171,13 @@ def draw_distributions(
     bands: bool = True,
     whole: bool = False,
 ) -> None:
-    """The cumulative distribution of each named set of runs, with its 95 % band.
+    """Draw one CDF per named set of runs, with a 95 % confidence band.
 
-    Without `bands` the values are all that there are, not a sample. With `whole` the axis shows
-    outliers too. NaN is no value.
+    Args:
+        runs: The arrays of values for each curve, one array per run. NaN values are ignored.
+        label: Label of the x axis.
+        bands: Draw confidence bands. Pass False if the values are a whole population, not a sample.
+        whole: Extend the x axis to the largest value, instead of cutting off outliers.
     """
     known = {
         name: kept
@@ -182,10 +206,11 @@ def draw_distributions(
 
 
 def cdf_with_band(runs: Sequence[FloatArray], x: FloatArray) -> tuple[FloatArray, ...]:
-    """The share of sorted values at or below each x, and the ends of its 95 % interval.
+    """Return the empirical CDF at each `x`, and the lower and upper 95 % confidence bounds.
 
-    Of several runs it is their mean with Student's interval, since values of one run depend on each
-    other. One run has the band of Dvoretzky, Kiefer and Wolfowitz, which assumes that they do not.
+    Each run's values must be sorted. With several runs, the result is the mean of their CDFs with a
+    Student's t interval, because values within a run are correlated. A single run gets the
+    Dvoretzky-Kiefer-Wolfowitz band, which assumes independent values.
     """
     from scipy.special import stdtrit
 
@@ -201,9 +226,10 @@ def cdf_with_band(runs: Sequence[FloatArray], x: FloatArray) -> tuple[FloatArray
 
 
 def axis_limit(values: FloatArray) -> float:
-    """The largest value to show: all, unless a few would squeeze the rest into a third of the axis.
+    """Return the largest value that an axis should show, excluding extreme outliers.
 
-    Such are the first packets of a run, which wait for links to come up.
+    Up to 5 % of the values are excluded if they would squeeze the rest into a third of the axis.
+    Typical outliers are the first packets of a run, which wait for links to come up.
     """
     least = values.min()
     bulk = np.quantile(values, 1 - OUTLIER_SHARE_MAX, method="higher")
@@ -212,7 +238,7 @@ def axis_limit(values: FloatArray) -> float:
 
 
 def _note_outliers(axes: Axes, sets: Sequence[FloatArray]) -> float:
-    """Say above the axes what they leave out; returns where they end."""
+    """Return the upper limit for an axis, and note above the plot how many values exceed it."""
     limit = max(map(axis_limit, sets))
     values = np.concatenate(sets)
     if beyond := int((values > limit).sum()):
@@ -224,7 +250,12 @@ def _note_outliers(axes: Axes, sets: Sequence[FloatArray]) -> float:
 
 
 def draw_intervals(axes: Axes, lines: Mapping[str, Mapping[Any, Any]]) -> None:
-    """Named lines, each with a `median` and its interval from `low` to `high` at each x."""
+    """Draw named lines of medians with error bars.
+
+    Args:
+        lines: The points of each line, as a mapping from x to an object with `median`, `low` and
+            `high`.
+    """
     for number, (name, points) in enumerate(lines.items()):
         rows = [(each.median, each.low, each.high) for each in points.values()]
         median, low, high = np.array(rows, dtype=np.float64).T
@@ -234,7 +265,7 @@ def draw_intervals(axes: Axes, lines: Mapping[str, Mapping[Any, Any]]) -> None:
 
 
 def axis_label(column: str) -> str:
-    """`Latency p50 (ms)` of `latency_ms_p50`."""
+    """Turn a column name into an axis label: `latency_ms_p50` becomes `Latency p50 (ms)`."""
     words = column.split("_")
     units = [_UNITS[word] for word in words[1:] if word in _UNITS]
     text = " ".join("RTT" if word == "rtt" else word for word in words if word not in _UNITS)
@@ -247,11 +278,17 @@ def axis_label(column: str) -> str:
 def draw_series(
     axes: Axes, series: Mapping[str, tuple[FloatArray, FloatArray]], label: str, **style: Any
 ) -> None:
-    """Named lines of (seconds, values); NaN is a gap. The axis spares outliers."""
+    """Draw named time series, with extreme outliers cut off the y axis.
+
+    Args:
+        series: The (seconds, values) arrays of each line. A NaN value leaves a gap.
+        label: Label of the y axis.
+        style: Extra arguments for matplotlib's `plot`.
+    """
     last_s = max(float(seconds.max(initial=0)) for seconds, _ in series.values())
     unit_s, unit = (3600, "h") if last_s > 36_000 else (60, "min") if last_s > 600 else (1, "s")
     for number, (name, (seconds, values)) in enumerate(series.items()):
-        if style.get("drawstyle") == "steps-post" and seconds.size > 1:  # the last step is as long
+        if style.get("drawstyle") == "steps-post" and seconds.size > 1:  # draw the last step too
             seconds = np.append(seconds, 2 * seconds[-1] - seconds[-2])
             values = np.append(values, values[-1])
         if not np.isnan(values).all():
@@ -271,7 +308,7 @@ def draw_series(
 
 
 def draw_land(axes: Axes) -> None:
-    """The continents, on axes of longitude and latitude."""
+    """Draw the continents, and set the axes to longitude and latitude in degrees."""
     from matplotlib.collections import PolyCollection
 
     from sim.report.map_plot import land
@@ -282,7 +319,10 @@ def draw_land(axes: Axes) -> None:
 
 
 def draw_links(axes: Axes, a: FloatArray, b: FloatArray, **style: Any) -> Any:
-    """Lines between rows of (longitude, latitude), the short way round; returns the collection."""
+    """Draw a line from each row of `a` to the same row of `b`, and return the collection.
+
+    Rows are (longitude, latitude) in degrees. Each line takes the shorter way around the Earth.
+    """
     from matplotlib.collections import LineCollection
 
     turn = np.zeros_like(a)
@@ -290,6 +330,6 @@ def draw_links(axes: Axes, a: FloatArray, b: FloatArray, **style: Any) -> Any:
     across = turn[:, 0] != 0  # drawn twice, once at each edge of the map
     lines = np.concatenate([np.stack([a, b - turn], 1), np.stack([a + turn, b], 1)[across]])
     for name, values in style.items():
-        if isinstance(values, np.ndarray):  # one for each line
+        if isinstance(values, np.ndarray):  # a value per line, so repeat it for lines drawn twice
             style[name] = np.concatenate([values, values[across]])
     return axes.add_collection(LineCollection(list(lines), **style), autolim=False)

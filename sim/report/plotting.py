@@ -1,4 +1,7 @@
-"""matplotlib in one style. `svg_of` makes SVG that follows the light or dark colours of a page."""
+"""Shared matplotlib style and helpers for the plots in HTML reports.
+
+`svg_of` renders a plot as inline SVG that follows the page's light or dark theme.
+"""
 
 from __future__ import annotations
 
@@ -17,22 +20,60 @@ from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant
 
 Axes: TypeAlias = Any
-"""matplotlib's Axes, which has no types."""
+"""A matplotlib `Axes` object, typed as `Any` because matplotlib is not type-checked here."""
 
-INK, MUTED, GRID, PAPER, LAND = "#1b2430", "#68727f", "#dde2e8", "#fefefe", "#e6ebe4"
-BLUE, ORANGE, GREEN = "#3a7fd0", "#dd8420", "#23967b"
-RED, PURPLE, GREY = "#d1435b", "#8a6bd1", "#8b95a1"
+INK = "#1b2430"
+"""Colour of text and reference lines. In a report, the page's theme replaces it."""
+
+MUTED = "#68727f"
+"""Colour of axis labels. In a report, the page's theme replaces it."""
+
+GRID = "#dde2e8"
+"""Colour of grid lines and axis edges. In a report, the page's theme replaces it."""
+
+PAPER = "#fefefe"
+"""Background colour of a figure. In a report, the page's theme replaces it."""
+
+LAND = "#e6ebe4"
+"""Colour of land on maps. In a report, the page's theme replaces it."""
+
+BLUE = "#3a7fd0"
+"""Colour of the main data series, and of satellites and their links."""
+
+ORANGE = "#dd8420"
+"""Colour of worst-case series, ground links and timeline markers."""
+
+GREEN = "#23967b"
+"""Colour of successful outcomes, and of ground stations."""
+
+RED = "#d1435b"
+"""Colour of failures and losses, and of a highlighted path."""
+
+PURPLE = "#8a6bd1"
+"""Colour of an additional data series, such as the links that are up."""
+
+GREY = "#8b95a1"
+"""Colour of predictions and other secondary data."""
+
 SERIES = (BLUE, ORANGE, GREEN, PURPLE, RED, "#b39127", "#3aa3b8", "#c45fa6", GREY)
-"""Readable on white and on black."""
+"""Colours for successive data series, all legible on both light and dark backgrounds."""
 
 _PAGE = {INK: "ink", MUTED: "muted", GRID: "grid", PAPER: "paper", LAND: "land"}
-"""Colours that become variables of the page."""
+"""CSS variable that replaces each theme-dependent colour in inline SVG."""
 
 WIDTH_IN = 5.4
+"""Default width of a plot, in inches."""
+
 HEIGHT_IN = 3.0
+"""Default height of a plot, in inches."""
+
 POINTS_MAX = 4_000
-"""Plots with more marks than this are pixels within the SVG: browsers draw 10,000 shapes slowly."""
+"""Maximum number of marks that are drawn as vector shapes.
+
+Larger plots are rasterized inside the SVG, because browsers draw 10,000 shapes slowly.
+"""
 PIXELS_PER_INCH = 220
+"""Resolution of PNG files and of the rasterized parts of a plot."""
 
 _STYLE: Any = {
     "text.parse_math": False,  # names may have dollar signs
@@ -61,28 +102,38 @@ _STYLE: Any = {
     "figure.facecolor": PAPER,
     "axes.facecolor": "none",
 }
+"""The matplotlib settings (rcParams) for report plots."""
 
 PaintAxes: TypeAlias = Callable[[Axes], None]
 
 
 class FigureSize(NamedTuple):
+    """The width and height of a plot, in inches."""
+
     width_in: float = WIDTH_IN
     height_in: float = HEIGHT_IN
 
 
 class Plot(NamedTuple):
-    """A figure. `name` selects it on the command line; `paint` draws it into matplotlib's axes."""
+    """A plot that can be embedded in a report or saved to a file."""
 
     name: str
+    """Identifier of the plot, which `meshsim plot --figure` takes."""
     title: str
     caption: str
     paint: PaintAxes
+    """Function that draws the plot on matplotlib axes."""
     size: FigureSize = FigureSize()
     wide: bool = False
+    """Whether the plot spans the full width of the report instead of one column."""
 
 
 def svg_of(paint: PaintAxes, name: str, size: FigureSize = FigureSize()) -> str:  # noqa: B008
-    """An <svg> for a page, with ids of its own, the page's colours, and text as text."""
+    """Render a plot as an `<svg>` element for embedding in a report.
+
+    Element ids are prefixed with `name` so that plots do not collide. Theme colours become CSS
+    variables, and text remains selectable text.
+    """
     with mpl.rc_context({**_STYLE, "svg.hashsalt": name}):
         figure = Figure(figsize=size, layout="constrained", facecolor="none")
         paint(figure.add_subplot())
@@ -102,7 +153,10 @@ def svg_of(paint: PaintAxes, name: str, size: FigureSize = FigureSize()) -> str:
 
 
 def use_log_scale(axes: Axes, scale: str = "log", **options: float) -> None:
-    """For y. matplotlib's own labels are formulas, which are not read here."""
+    """Give the y axis a logarithmic scale with plain numbers as tick labels.
+
+    matplotlib's default labels are math text, which this module's style does not parse.
+    """
     axes.set_yscale(scale, **options)
     axes.yaxis.set_major_formatter("{x:,.12g}")
     if scale == "log":
@@ -110,13 +164,22 @@ def use_log_scale(axes: Axes, scale: str = "log", **options: float) -> None:
 
 
 SUFFIXES = (".svg", ".png", ".pdf")
+"""File name suffixes of the formats in which a plot can be saved."""
 
 
 def save_plot(plot: Plot, path: Path | None) -> Path:
-    """Write a figure in the format of the path's suffix. Raises InputError "bad-suffix"."""
+    """Save a plot in the format given by the path's suffix, and return the path.
+
+    If `path` is None, the plot is saved as `NAME.svg` in the working directory.
+
+    Raises:
+        InputError: "bad-suffix" unless the suffix is .svg, .png or .pdf.
+    """
     path = path or Path(f"{plot.name}.svg")
     if path.suffix not in SUFFIXES:
-        raise InputError("bad-suffix", f"{path}: a figure is one of {', '.join(SUFFIXES)}")
+        raise InputError(
+            "bad-suffix", f"{path}: the file name must end in one of {', '.join(SUFFIXES)}"
+        )
     with mpl.rc_context({**_STYLE, "svg.hashsalt": plot.name}):
         figure = Figure(figsize=plot.size, layout="constrained")
         plot.paint(figure.add_subplot())
@@ -125,7 +188,7 @@ def save_plot(plot: Plot, path: Path | None) -> Path:
 
 
 class TimeAxis(NamedTuple):
-    """Time after the start, in seconds, minutes or hours, by the length of the run."""
+    """A plot's time axis, which counts seconds, minutes or hours since the start of the run."""
 
     start: Instant
     unit_ns: Duration
@@ -133,27 +196,29 @@ class TimeAxis(NamedTuple):
 
     @classmethod
     def of(cls, start: Instant, finish: Instant) -> TimeAxis:
+        """Return an axis whose unit suits a run from `start` to `finish`."""
         for unit_ns, unit in ((HOUR, "h"), (MINUTE, "min")):
             if finish - start > 10 * unit_ns:
                 return cls(start, unit_ns, unit)
         return cls(start, SECOND, "s")
 
     def after(self, at: Instant) -> float:
+        """Convert an instant to the time since the start, in this axis's unit."""
         return (at - self.start) / self.unit_ns
 
 
 def fits_as_vectors(count: int) -> bool:
-    """Whether so many marks are drawn as shapes, not as pixels."""
+    """Return whether `count` marks are few enough to draw as vectors instead of rasterizing."""
     return count <= POINTS_MAX
 
 
 def height_for_rows(count: int) -> float:
-    """The height of a figure with so many rows, in inches."""
+    """Return a suitable height in inches for a plot with `count` rows."""
     return min(11.0, max(HEIGHT_IN, 0.9 + 0.19 * count))
 
 
 def legend(axes: Axes, columns: int = 3) -> None:
-    """Put the legend above the axes, where it hides nothing."""
+    """Add a legend above the axes, where it hides no data."""
     handles, labels = axes.get_legend_handles_labels()
     axes.figure.legend(
         handles,
@@ -168,7 +233,7 @@ def legend(axes: Axes, columns: int = 3) -> None:
 
 
 def blue_colormap(count: int = 256) -> Any:
-    """From nearly transparent to BLUE, for white and black pages."""
+    """Return a colour map from nearly transparent to solid blue, for light and dark pages."""
     colour = to_rgb(BLUE)
     steps = [(*colour, 0.12 + 0.88 * step / (count - 1)) for step in range(count)]
     return ListedColormap(steps)

@@ -1,7 +1,7 @@
-"""Writes the folder of a run, whole or not at all, and reads it back.
+"""Writes a run's result folder atomically, and reads it back.
 
-`write_run` takes a `FinishedRun`, `read_run` returns a `SavedRun`. `RunRecord` is `result.json`,
-which has all that is needed to repeat the run.
+`write_run` takes a `FinishedRun`, and `read_run` returns a `SavedRun`. `RunRecord` is the schema of
+`result.json`, which contains everything needed to repeat the run.
 """
 
 from __future__ import annotations
@@ -36,36 +36,51 @@ from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology, build_topology
 
 FORMAT = 1
+"""Version number of the format of `result.json`."""
+
 RESULT_FILE = "result.json"
+"""Name of the file that holds a run's `RunRecord` and marks a folder as a run."""
+
 OUTCOME_FILE = "outcome.msgpack.gz"
+"""Name of the file that holds a run's `Outcome`, as gzipped MessagePack."""
+
 MAP_FILE = "map.json"
+"""Name of the file that holds the node positions and links at the start of a run."""
+
 REPORT_FILE = "report.html"
+"""Name of the HTML report in the folder of a run or sweep."""
+
 CATALOG_FOLDER = "catalog"
+"""Name of the subfolder that holds a copy of a run's satellite catalogue."""
+
 RUNS = Path("runs")
+"""Default parent folder for results, relative to the working directory."""
+
 AS_WRITTEN = "as-written"
-"""Stands for no changes where a folder or column needs a name."""
+"""Folder name and column label for the setting that has no `--set` overrides."""
 
 
 class RunRecord(RunResult, frozen=True, kw_only=True):
-    """`result.json`: the result of a run, and all that is needed to repeat it."""
+    """The contents of `result.json`: a run's result, and everything needed to repeat the run."""
 
     format: int = FORMAT
     digest: str
-    """Of the scenario as it was run, with its mode, script and catalogue."""
+    """Hash of the scenario as it was run, including its mode, script and catalogue."""
     files_digest: str = ""
-    """Of its script and catalogue alone; "" in runs of release 0.1.0."""
+    """Hash of the scenario's script and catalogue only. Empty in runs from release 0.1.0."""
     outcome_bytes: int = 0
-    """The size of its file, by which a copy that was cut short is known; 0 in release 0.1.0."""
+    """Size of the outcome file, used to detect a truncated copy. 0 in runs from release 0.1.0."""
     changes: tuple[Override, ...] = ()
+    """The `--set` overrides that were applied, as (key, value) pairs."""
     command: str
-    """The command that repeats the run."""
+    """The shell command that repeats the run."""
     versions: dict[str, str]
     asked: Scenario
-    """The scenario as it was run."""
+    """The scenario as it was run, with all overrides applied."""
 
 
 class FinishedRun(NamedTuple):
-    """The scenario and results of a run that has ended."""
+    """A run that has ended but is still in memory, with everything that `write_run` saves."""
 
     document: ScenarioFile
     changes: tuple[Override, ...]
@@ -75,10 +90,14 @@ class FinishedRun(NamedTuple):
     trace: TraceFile | None = None
     topology: Topology | None = None
     files: Mapping[str, bytes] | None = None
-    """`files_of` the document as they were at the start; else as they are now."""
+    """Contents of the scenario's script and catalogue when the run started.
+
+    If None, the files are read from disk when the run is saved.
+    """
 
     @property
     def record(self) -> RunRecord:
+        """The `RunRecord` to save as this run's `result.json`."""
         files = files_digest(self.document.scenario, self.files or files_of(self.document))
         return RunRecord(
             **{field: getattr(self.result, field) for field in RunResult.__struct_fields__},
@@ -92,18 +111,24 @@ class FinishedRun(NamedTuple):
 
 
 class SavedRun(NamedTuple):
-    """A run's folder, read back."""
+    """A run as read back from its folder."""
 
     path: Path
     record: RunRecord
     outcome: Outcome
     chart: MapData
     topology: Topology | None = None
-    """Where it is still at hand; else `topology_of` predicts it again."""
+    """The run's topology if it is still in memory. If None, `topology_of` can rebuild it."""
 
 
 def files_of(document: ScenarioFile) -> dict[str, bytes]:
-    """The script and the catalogue of a scenario, by the paths that it gives, if they are there."""
+    """Read a scenario's script and catalogue, keyed by the paths that the scenario gives.
+
+    Files that do not exist are omitted.
+
+    Raises:
+        InputError: "unreadable-file" if a file exists but cannot be read.
+    """
     names = filter(None, (document.scenario.script, document.scenario.catalog))
     paths = {name: document.folder / name for name in names}
     try:
@@ -114,11 +139,15 @@ def files_of(document: ScenarioFile) -> dict[str, bytes]:
 
 
 def files_digest(scenario: Scenario, files: Mapping[str, bytes]) -> str:
+    """Return a hash of the contents of a scenario's script and catalogue."""
     return _digest(b"", files.get(scenario.script, b""), files.get(scenario.catalog, b""))
 
 
 def digest_of(scenario: Scenario, mode: str, files: str) -> str:
-    """With a `files_digest`. Runs of one digest, seed, driver and version are equal."""
+    """Return the hash that identifies a scenario, given its mode and its `files_digest`.
+
+    Runs with the same hash, seed, driver and meshd version are identical.
+    """
     text = msgspec.json.encode(msgspec.structs.replace(scenario, mode=mode), order="sorted")
     return _digest(text, files.encode())
 
@@ -132,25 +161,35 @@ def _digest(text: bytes, *files: bytes) -> str:
 
 
 def has_files(path: Path, record: RunRecord, files: Mapping[str, bytes]) -> bool:
-    """Whether the run in a folder had this script and this catalogue."""
+    """Return whether the run saved at `path` used the script and catalogue in `files`."""
     scenario = record.asked
     if record.files_digest:
         return record.files_digest == files_digest(scenario, files)
-    asked = msgspec.json.decode((path / RESULT_FILE).read_bytes())["asked"]  # with the keys of then
+    # Release 0.1.0 hashed the scenario with only the keys it had, so hash the JSON as it was saved.
+    asked = msgspec.json.decode((path / RESULT_FILE).read_bytes())["asked"]
     text = msgspec.json.encode(asked, order="sorted")
     parts = (files.get(name, b"") for name in (scenario.script, scenario.catalog))
     return _digest(text, *parts) == record.digest
 
 
 def topology_of(run: SavedRun, run_code: bool = False) -> Topology:
-    """As the run had it. Raises InputError "bad-run" where its catalogue is gone or changed, and
-    where it has code of its author that is not to run.
+    """Rebuild the topology, including the contact plan, that a saved run used.
+
+    Args:
+        run_code: Allow the Python link policy or routing rule saved with the run to execute.
+
+    Raises:
+        InputError: "bad-run" if the run's catalogue is missing or has changed, or if the run
+            contains Python code and `run_code` is false.
     """
     scenario = run.record.asked
     result = run.path / RESULT_FILE
     if scenario.link.sources and not run_code:
         files = " and ".join(file for file, _ in scenario.link.sources)
-        message = f"to play it, meshsim view --run-code runs the text of {files} in {RESULT_FILE}"
+        message = (
+            f"to play this run, use meshsim view --run-code, which executes the copy of {files} "
+            f"saved in {RESULT_FILE}"
+        )
         raise InputError("bad-run", message)
     is_old = result.is_file() and b'"rules":' not in result.read_bytes()
     if scenario.catalog:
@@ -162,7 +201,14 @@ def topology_of(run: SavedRun, run_code: bool = False) -> Topology:
 
 
 def _catalog_of(run: SavedRun) -> Path:
-    """In its folder; release 0.1.0 left it beside the scenario that its command names."""
+    """Find the satellite catalogue that a run used, verifying it by its hash.
+
+    It is normally in the run's folder. Release 0.1.0 made no copy, so the search also covers the
+    folder of the scenario that the run's command names.
+
+    Raises:
+        InputError: "bad-run" if the catalogue is missing or has changed.
+    """
     scenario = run.record.asked
     written = Path("".join(shlex.split(run.record.command)[2:3])).parent
     folders = EXPERIMENTS, written, *(above / written for above in run.path.absolute().parents)
@@ -184,7 +230,7 @@ def _catalog_of(run: SavedRun) -> Path:
 
 @cache
 def versions() -> dict[str, str]:
-    """Versions that results may depend on."""
+    """Return the software versions and CPU architecture that results may depend on."""
     packages = {"meshd": installed_version()} | {
         name: version(name) for name in ("numpy", "msgspec")
     }
@@ -194,7 +240,7 @@ def versions() -> dict[str, str]:
 def command_of(
     document: ScenarioFile, changes: tuple[Override, ...], driver: str, seed: int
 ) -> str:
-    """The command that repeats a run."""
+    """Return the `meshsim run` command line that repeats a run."""
     bundled = document.path.parent == EXPERIMENTS
     scenario = document.path.stem if bundled else str(document.path)
     arguments = ["meshsim", "run", scenario, "--driver", driver, "--seed", str(seed)]
@@ -204,7 +250,10 @@ def command_of(
 
 
 def slug_of(changes: tuple[Override, ...]) -> str:
-    """Changes as a part of a folder's name."""
+    """Format overrides as text that is safe in a folder name, such as `link.loss=0.01`.
+
+    If characters must be replaced or the text shortened, a hash is appended to keep names distinct.
+    """
     text = ",".join(f"{path}={value}" for path, value in changes)
     safe = "".join(c if c.isalnum() or c in "._=,+-[]" else "_" for c in text)
     digest = hashlib.blake2b(text.encode(), digest_size=4).hexdigest()
@@ -212,13 +261,18 @@ def slug_of(changes: tuple[Override, ...]) -> str:
 
 
 def default_folder(scenario: str, changes: tuple[Override, ...], driver: str, seed: int) -> Path:
-    """`runs/quickstart-heap-1`, followed by the changes."""
+    """Return a run's default folder, such as `runs/quickstart-heap-1`, plus any overrides."""
     suffix = f"-{slug_of(changes)}" if changes else ""
     return RUNS / f"{folder_name(scenario)}-{driver}-{seed}{suffix}"
 
 
 def check_free(path: Path, scenario: str, driver: str, seed: int) -> None:
-    """Raises InputError "folder-in-use" unless the folder is free, or holds this very run."""
+    """Check that writing a run to `path` would not overwrite unrelated files.
+
+    Raises:
+        InputError: "folder-in-use" unless the folder is missing, is empty, or holds a run with the
+            same scenario name, driver and seed.
+    """
     if not path.exists() or (path.is_dir() and not any(path.iterdir())):
         return
     try:
@@ -233,10 +287,14 @@ def check_free(path: Path, scenario: str, driver: str, seed: int) -> None:
 def write_run(
     path: Path, run: FinishedRun, draw_page: Callable[[SavedRun], str] | None = None
 ) -> None:
-    """Write all files of a run, and put them in place at once. `draw_page` then makes the HTML of
-    `report.html`; without it there is none.
+    """Write a run's folder atomically, replacing an earlier copy of the same run.
 
-    Raises InputError "folder-in-use" or "folder-unwritable".
+    Args:
+        draw_page: Returns the HTML for `report.html`, which is written after the results. If None,
+            no report is written.
+
+    Raises:
+        InputError: "folder-in-use" or "folder-unwritable".
     """
     record = run.record
     check_free(path, record.scenario, record.driver, record.seed)
@@ -248,7 +306,7 @@ def write_run(
 
 
 def _write_files(folder: Path, run: FinishedRun, record: RunRecord) -> None:
-    """`result.json` is the last: a folder that has it whole has everything."""
+    """Write a run's files, `result.json` last, so that its presence implies a complete run."""
     (folder / MAP_FILE).write_bytes(msgspec.json.encode(run.chart))
     packed = gzip.compress(msgspec.msgpack.encode(run.outcome), compresslevel=5, mtime=0)
     (folder / OUTCOME_FILE).write_bytes(packed)
@@ -269,7 +327,11 @@ def _write_files(folder: Path, run: FinishedRun, record: RunRecord) -> None:
 
 
 def rescue_run(run: FinishedRun) -> str:
-    """Write a run that its own folder did not take wherever there is room, and say where."""
+    """Save a run elsewhere after writing its own folder failed, and return a message saying where.
+
+    The working directory, the temporary directory and `/var/tmp` are tried in turn. The trace is
+    not saved.
+    """
     name = f"{folder_name(run.result.scenario)}-seed-{run.result.seed}-"
     for parent in (".", None, "/var/tmp"):
         with suppress(OSError, InputError):
@@ -284,7 +346,7 @@ def rescue_run(run: FinishedRun) -> str:
 
 
 def is_whole(path: Path, record: RunRecord) -> bool:
-    """Whether the files of a run are there, beside its record."""
+    """Return whether a run's map file exists and its outcome file has the recorded size."""
     try:
         size = (path / OUTCOME_FILE).stat().st_size
         return size == (record.outcome_bytes or size) > 0 and (path / MAP_FILE).stat().st_size > 0
@@ -293,7 +355,11 @@ def is_whole(path: Path, record: RunRecord) -> bool:
 
 
 def read_run(path: Path) -> SavedRun:
-    """Read a run's folder. Raises InputError "no-run", or "bad-run" if it is damaged."""
+    """Read a run's record, outcome and map from its folder.
+
+    Raises:
+        InputError: "no-run" if the folder holds no run; "bad-run" if the run is damaged.
+    """
     record = read_record(path)
     outcome = read_outcome(path)
     try:
@@ -304,7 +370,11 @@ def read_run(path: Path) -> SavedRun:
 
 
 def read_outcome(path: Path) -> Outcome:
-    """The outcome of a run's folder. Raises InputError "no-run" or "bad-run"."""
+    """Read the outcome from a run's folder.
+
+    Raises:
+        InputError: "no-run" if the outcome file is missing; "bad-run" if it is damaged.
+    """
     if not (path / OUTCOME_FILE).is_file():
         raise InputError(
             "no-run", f"{path} holds no run (no {OUTCOME_FILE}); `meshsim run` makes them"
@@ -317,7 +387,11 @@ def read_outcome(path: Path) -> Outcome:
 
 
 def read_record(path: Path) -> RunRecord:
-    """`result.json` of a run's folder. Raises InputError "no-run" or "bad-run"."""
+    """Read `result.json` from a run's folder.
+
+    Raises:
+        InputError: "no-run" if the file cannot be read; "bad-run" if it is invalid.
+    """
     try:
         text = (path / RESULT_FILE).read_bytes()
     except OSError:
@@ -332,7 +406,7 @@ def read_record(path: Path) -> RunRecord:
 
 
 def decode_record(text: bytes) -> RunRecord:
-    """A record from its JSON, where null stands for NaN: nothing was measured."""
+    """Parse the contents of `result.json`, turning null measurements back into NaN."""
     data: dict[str, Any] = msgspec.json.decode(text)
     if isinstance(data, dict):
         metrics = data.get("metrics") or {}
@@ -342,10 +416,10 @@ def decode_record(text: bytes) -> RunRecord:
                 clause["measured"] = float("nan")
         link = (data.get("asked") or {}).get("link") or {}
         if link.get("loss") and data.get("driver") == "heap":
-            link.setdefault("lost_frames", "dropped")  # as release 0.1.0 had them
+            link.setdefault("lost_frames", "dropped")  # the behaviour of release 0.1.0
     return msgspec.convert(data, RunRecord)
 
 
 def folder_name(name: str) -> str:
-    """A scenario's name as a part of a folder's name."""
+    """Return a scenario's name with the characters that are unsafe in a folder name replaced."""
     return "".join(c if c.isalnum() or c in "._-" else "-" for c in name).strip(".") or "run"

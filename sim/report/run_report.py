@@ -1,7 +1,7 @@
-"""The page of one run: the question, the results, all plots, and how to repeat the run.
+"""Builds a run's HTML report: its question, results, plots, and how to repeat it.
 
-`report_of` turns a run's folder into HTML. `run_plots` lists the plots, for the page and for
-`meshsim plot`; a plot without data is left out.
+`report_of` turns a saved run into HTML. `run_plots` lists the plots for the report and for `meshsim
+plot`, omitting those without data.
 """
 
 from __future__ import annotations
@@ -28,9 +28,13 @@ from sim.report.time_plots import mesh_plots, metric_plots, series_of
 from sim.report.units import SHARE, format_number, unit_of
 
 JOBS_MAX = 200
+"""Maximum number of rows in the report's table of jobs."""
+
 TIMELINE_MAX = 500
+"""Maximum number of rows in the report's table of timeline actions."""
+
 NODES_MAX = 12
-"""Rows of the tables of jobs and of actions, and nodes that a row names."""
+"""Maximum number of nodes that one row of the timeline table lists by name."""
 
 KEY_METRICS = {
     "packets_delivered": "Packets delivered",
@@ -40,23 +44,25 @@ KEY_METRICS = {
     "path_changes": "Path changes",
     "jobs_completed": "Jobs completed",
     "shards_replaced": "Shards replaced",
-    "known_s": "All nodes knew all",
-    "link_utilisation_worst": "Fullest link",
+    "known_s": "Time until all nodes knew each other",
+    "link_utilisation_worst": "Peak link utilisation",
 }
-"""Metrics at the top of the page, with their headings."""
+"""Headline metrics shown at the top of the report, with their headings."""
 
 TOTALS = {"packets_delivered": "packets_sent", "jobs_completed": "jobs_submitted"}
+"""The total that each headline count is shown against, as in "20 of 24"."""
 
 EXCESS_PARTS = {
-    "sending_us": "transmission, over all links of the path",
-    "queued_us": "queues of links",
-    "waited_us": "waits for a link's handshake, or a path other than predicted",
-    "excess_us": "all of it",
+    "sending_us": "transmission time on all links of the path",
+    "queued_us": "queueing on links",
+    "waited_us": "waiting for a link handshake, or taking an unpredicted path",
+    "excess_us": "total",
 }
+"""Row labels for the components of excess latency, which is measured minus predicted."""
 
 
 def report_of(run: SavedRun) -> str:
-    """The page as HTML."""
+    """Return a run's report as a self-contained HTML page."""
     record = run.record
     outcome = run.outcome
     scenario = record.asked
@@ -80,7 +86,7 @@ def report_of(run: SavedRun) -> str:
 
 
 def run_plots(outcome: Outcome, chart: MapData) -> list[Plot]:
-    """All plots that there is data for, in the order of the page."""
+    """Return all plots for which the run has data, in the order of the report."""
     clock = TimeAxis.of(outcome.start, outcome.finish)
     series = series_of(outcome.samples)
     return [
@@ -93,7 +99,11 @@ def run_plots(outcome: Outcome, chart: MapData) -> list[Plot]:
 
 
 def plot_named(plots: list[Plot], name: str) -> Plot:
-    """The plot of this name. Raises NotFound "no-figure" with the nearest."""
+    """Return the plot with the given name.
+
+    Raises:
+        NotFound: "no-figure" if there is none; the message suggests a similar name.
+    """
     for plot in plots:
         if plot.name == name:
             return plot
@@ -102,6 +112,7 @@ def plot_named(plots: list[Plot], name: str) -> Plot:
 
 
 def _player(run: SavedRun) -> str:
+    """Return an iframe with an embedded dashboard that plays back the run."""
     page = escape(page_html(RunScene(run).answers()))
     return f'<iframe title="The run, to play" allow="fullscreen" srcdoc="{page}"></iframe>'
 
@@ -164,7 +175,7 @@ def _failed_claims(record: RunRecord) -> str:
 
 
 def _excess(record: RunRecord) -> str:
-    """Parts of the latency beyond prediction; "" where they were not measured."""
+    """Return an HTML table of the components of excess latency, or "" if not measured."""
     waited_us = record.metrics.get("waited_us_p50", float("nan"))
     if waited_us != waited_us:
         return ""
@@ -225,15 +236,16 @@ def _repeat(record: RunRecord) -> str:
     same = (
         "The same seed gives the same trace, byte for byte."
         if record.trace_hash
-        else "This driver's times depend on the machine; its outcomes should not."
+        else "Under this driver, timings depend on the machine, but outcomes should not."
     )
     rows = [("versions", versions), ("scenario digest", record.digest)]
-    hashed = "trace hash" if record.mode == "full" else "hash of the packets' fates"
+    hashed = "trace hash" if record.mode == "full" else "hash of the packet outcomes"
     rows += [(hashed, record.trace_hash)] if record.trace_hash else []
     rows += [("wall time", f"{record.wall_seconds:.1f} s")]
     files = (
-        "Beside this page: result.json (all metrics), samples.csv, packets.csv and jobs.csv (tidy "
-        "tables), map.json, and outcome.msgpack.gz, from which `meshsim plot` draws this page."
+        "This folder also contains result.json (all metrics), samples.csv, packets.csv and "
+        "jobs.csv (tidy tables), map.json, and outcome.msgpack.gz, from which `meshsim plot` "
+        "regenerates this report."
     )
     return (
         f"<pre>{escape(record.command)}</pre>{html.paragraph(same)}"
@@ -242,7 +254,7 @@ def _repeat(record: RunRecord) -> str:
 
 
 def _utc(at: Instant) -> str:
-    """To the millisecond where there is a part of a second."""
+    """Format an instant as a UTC date and time, with milliseconds only if they are not zero."""
     return format_time(at)[:-1].replace("T", " ").removesuffix(".000")
 
 

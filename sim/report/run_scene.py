@@ -1,4 +1,7 @@
-"""A finished run as the dashboard asks for it: served by `meshsim view`, or inside its report."""
+"""Answers the dashboard's API requests from a finished run instead of a live daemon.
+
+`meshsim view` serves these answers over HTTP, and a run's report embeds them.
+"""
 
 from __future__ import annotations
 
@@ -34,31 +37,44 @@ from sim.report.run_states import outages_of, states_of
 from sim.scenario.topology import PLAN_MARGIN_NS, Topology
 
 EMBEDDED_FRAMES_MAX = 24
+"""Maximum number of scene frames embedded in a report, which covers two hours of a run."""
+
 EMBEDDED_SITE_FRAMES_MAX = 40_000
-"""A report holds two hours, and some 3 MB of orbits at most."""
+"""Limit on frames times sites embedded in a report, which is about 3 MB of orbit data."""
 
 ROUTES_MAX = 4
+"""Number of busiest node pairs whose routes the dashboard shows."""
 
 
 class RunScene:
-    """The handlers of `/v1/scene`, for a run. Its faults are those of its timeline."""
+    """Implements the dashboard's `/v1/scene` endpoints for a finished run.
+
+    Failures of nodes and links are taken from the run's timeline. If the contact plan cannot be
+    rebuilt, only the start of the run is shown.
+
+    Args:
+        run_code: Allow the Python link policy or routing rule saved with the run to execute.
+    """
 
     def __init__(self, run: SavedRun, run_code: bool = False) -> None:
         self._run = run
         self._outcome = run.outcome
         self.note = ""
+        """A message that explains why only the start is shown, or "" if the whole run is."""
         self._start = run.outcome.start
         self._end = run.outcome.finish
         try:
             self._topology = run.topology or topology_of(run, run_code)
         except MeshError as error:
-            self.note, self._end = f"The start alone is shown: {error.message}.", self._start
+            self.note = f"Only the start is shown: {error.message}."
+            self._end = self._start
             self._topology = _start_alone(run)
         self._plan = self._plan_with_cables()
-        self._end = min(self._end, self._plan.end)  # a script may run on without contacts
+        self._end = min(self._end, self._plan.end)  # a script may outlast the contact plan
         self._outages = outages_of(run.record.asked, run.outcome)
 
     def _plan_with_cables(self) -> ContactPlan:
+        """Return the run's contact plan, with each cable added as a permanent contact."""
         topology = self._topology
         window = (self._start, self._end + PLAN_MARGIN_NS)
         if topology.plan is not None and not topology.cables:
@@ -74,6 +90,7 @@ class RunScene:
         return plan_from_contacts(topology.kinds, rows, light, window, topology.names)
 
     def scene(self, request: SceneRequest) -> SceneUpdate:
+        """Return the run's time span, node and link states, events and shard history."""
         record = self._run.record
         outcome = self._outcome
         history = ShardHistory()
@@ -112,6 +129,7 @@ class RunScene:
         )
 
     def jobs(self) -> list[dict[str, Any]]:
+        """Return a summary of each job in the run, in the format of `/v1/jobs`."""
         names = Counter(job.name for job in self._outcome.jobs)
         return [
             {
@@ -126,6 +144,7 @@ class RunScene:
         ]
 
     def frame(self, request: InstantRequest) -> SceneFrame:
+        """Return the site positions and contacts for the time window that the request selects."""
         frame = frame_of(self._plan, self._topology.sky, request.frame[0])
         if self.note and self._run.chart.has_orbits:
             places = [
@@ -137,6 +156,7 @@ class RunScene:
         return frame
 
     def route(self, request: PairRequest) -> SceneRoute:
+        """Return the predicted routes and measured latencies between two nodes during one frame."""
         ends = (request.a, request.b)
         spans = list[RouteSpan]()
         begin = max(request.frame[0], self._start)
@@ -159,16 +179,18 @@ class RunScene:
     def _spans(self, ends: tuple[str, str], window: tuple[Instant, Instant]) -> list[RouteSpan]:
         try:
             return route_spans(self._plan_at(window[0]), ends, window, self._geometry_at)
-        except InputError as error:  # of a user's routing rule: the run is worth seeing then, too
+        except InputError as error:  # a user's routing rule failed; still show the run
             return [
                 RouteSpan(window[0] / SECOND, window[1] / SECOND, [], None, None, error.message)
             ]
 
     def pair(self, request: PairRequest) -> PairReasons:
+        """Explain why two sites can or cannot link at the requested instant."""
         at = min(max(request.at, self._start), self._end)
         return pair_reasons(self._plan_at(at), (request.a, request.b), at, self._geometry_at)
 
     def _plan_at(self, at: Instant) -> ContactPlan:
+        """Return the contact plan without the nodes and links that are down at `at`."""
         since = max(change for change in self._outages if change <= at)
         return self._outages[since].applied(self._plan, frozenset(self._outcome.nodes))
 
@@ -178,7 +200,10 @@ class RunScene:
         return LinkGeometry.of(sky, policy, at) if sky and policy else None
 
     def answers(self) -> list[tuple[Any, Any]]:
-        """For a page without a server: the scene, its frames, and its busiest routes."""
+        """Precompute the (request, response) pairs that the dashboard needs without a server.
+
+        They cover the scene, the jobs, the frames and the busiest routes. A long run is truncated.
+        """
         scene = self.scene(SceneRequest())
         frames = range(
             self._start - self._start % FRAME_NS, max(self._end, self._start + 1), FRAME_NS
@@ -186,7 +211,7 @@ class RunScene:
         most = max(1, min(EMBEDDED_FRAMES_MAX, EMBEDDED_SITE_FRAMES_MAX // self._plan.n_sites))
         if len(frames) > most:
             scene.end_s = scene.now_s = frames[most] / SECOND
-            scene.note = "This page holds the beginning of the run: meshsim view plays all of it."
+            scene.note = "This page has only the first part of the run; meshsim view plays it all."
         answers: list[tuple[Any, Any]] = [(["/v1/scene", 0, 0], scene), (["/v1/jobs"], self.jobs())]
         for at_s in (begin // SECOND for begin in frames[:most]):
             answers.append((["/v1/scene/frame", at_s], self.frame(InstantRequest(at_s))))
@@ -198,7 +223,7 @@ class RunScene:
 
 
 def _start_alone(run: SavedRun) -> Topology:
-    """What `map.json` has."""
+    """Build a fallback topology from `map.json`, which has only the links at the start."""
     chart = run.chart
     names = tuple(place.name for place in run.chart.places)
     kinds: list[Kind] = ["ground" if p.kind == "ground" else "satellite" for p in chart.places]

@@ -1,4 +1,8 @@
-"""Nodes and links of a finished run over time, from its timeline, samples and packets."""
+"""Reconstructs the state of nodes and links over a finished run, for the dashboard.
+
+Faults come from the run's timeline, battery charge and temperature from its samples, and link
+traffic from its packets.
+"""
 
 from __future__ import annotations
 
@@ -18,19 +22,24 @@ from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
 
 STEPS_MAX = 300
-"""Loads are shown in at most so many steps, faults at their instants."""
+"""Maximum number of time steps at which load is shown. Faults keep their exact times."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outages:
-    """What the timeline has broken, by name."""
+    """The faults that a scenario's timeline has in effect at one moment, by node name."""
 
     down: frozenset[str] = frozenset()
+    """Nodes that are not running."""
     isolated: frozenset[str] = frozenset()
+    """Nodes that have lost all their links."""
     cuts: frozenset[tuple[str, ...]] = frozenset()
+    """Links that are cut, each as a sorted pair of node names."""
     partitions: tuple[frozenset[str], ...] = ()
+    """Groups of nodes that are each partitioned from the rest of the network."""
 
     def after(self, event: TimelineEvent) -> Outages:
+        """Return the faults that are in effect after a timeline event."""
         nodes = frozenset(event.nodes)
         pair = {tuple(sorted(event.nodes))}
         return {
@@ -46,13 +55,15 @@ class Outages:
         }.get(event.what, self)
 
     def state(self, name: str) -> str:
+        """Return a node's state for the dashboard: "down", "cut off" or "alive"."""
         return "down" if name in self.down else "cut off" if name in self.isolated else "alive"
 
     def side(self, name: str) -> int:
+        """Return a bit mask of the partitions that contain a node. Only equal masks can link."""
         return sum(1 << n % 30 for n, part in enumerate(self.partitions) if name in part)
 
     def applied(self, plan: ContactPlan, nodes: frozenset[str]) -> ContactPlan:
-        """The contacts that work, between these nodes."""
+        """Return the plan with only the contacts among `nodes` that these faults leave working."""
         alive = np.array([n in nodes and self.state(n) == "alive" for n in plan.names])
         side = np.array([self.side(name) for name in plan.names])
         works = alive[plan.a] & alive[plan.b] & (side[plan.a] == side[plan.b])
@@ -65,7 +76,7 @@ class Outages:
 
 
 def outages_of(scenario: Scenario, outcome: Outcome) -> dict[Instant, Outages]:
-    """From each instant at which they change, in order."""
+    """Return the faults in effect at the start and after each change, keyed by instant in order."""
     now = Outages(frozenset(select_nodes(outcome.nodes, scenario.node.asleep, "node.asleep")))
     changes = {outcome.start: now}
     for event in outcome.happened:
@@ -81,6 +92,12 @@ def states_of(
     outages: dict[Instant, Outages],
     bars: list[ShardBar],
 ) -> Iterator[SceneState]:
+    """Yield the dashboard's states in time order, each with only the changed nodes and links.
+
+    Args:
+        outages: The faults over time, as returned by `outages_of`.
+        bars: The intervals during which nodes held shards.
+    """
     step = max(2 * SECOND, (outcome.finish - outcome.start) // STEPS_MAX)
     figures = _figures(outcome, step)
     traffic = _traffic(outcome, step)
@@ -119,7 +136,9 @@ def states_of(
 
 
 def _figures(outcome: Outcome, step: int) -> dict[Instant, dict[tuple[str, str], float]]:
-    """The first samples of each step."""
+    """Return the first samples of each time step, keyed by instant and then by (metric,
+    subject).
+    """
     first: dict[int, Instant] = {}
     figures: dict[Instant, dict[tuple[str, str], float]] = defaultdict(dict)
     for each in outcome.samples:
@@ -130,7 +149,7 @@ def _figures(outcome: Outcome, step: int) -> dict[Instant, dict[tuple[str, str],
 
 
 def _traffic(outcome: Outcome, step: int) -> dict[int, Counter[tuple[str, ...]]]:
-    """Bytes a second of delivered packets, by step and link."""
+    """Return each link's rate of delivered packets in bytes per second, for each time step."""
     traffic: dict[int, Counter[tuple[str, ...]]] = defaultdict(Counter)
     for packet in outcome.packets:
         rates = traffic[(packet.sent_at - outcome.start) // step]

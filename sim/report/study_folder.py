@@ -1,7 +1,8 @@
-"""The folder of a study, such as `meshsim traffic`: tables, figures, and how to repeat it.
+"""Writes and reads the result folder of a study, such as `meshsim traffic`.
 
-A study computes from the sky without running nodes. `write_study` takes its `Findings`;
-`StudyRecord` is `study.json`.
+A study computes its results from a constellation's geometry instead of running a scenario.
+`write_study` saves its `Findings` as tables and figures, together with `study.json` (a
+`StudyRecord`), which says how to repeat it.
 """
 
 from __future__ import annotations
@@ -24,35 +25,43 @@ from sim.report.paper_figures import PaperFigure
 from sim.report.run_folder import RUNS, versions
 
 STUDY_FILE = "study.json"
+"""Name of the file that holds a study's `StudyRecord` and marks a folder as a study."""
+
 DECIMALS = 6
+"""Number of decimal places to which floats are rounded in a study's CSV files."""
 
 Columns: TypeAlias = Mapping[str, Any]
-"""A table: sequences or arrays of one length, by name. NaN was not measured."""
+"""A table, as equally long sequences or arrays keyed by column name. NaN means not measured."""
 
 
 class StudyRecord(msgspec.Struct, frozen=True):
-    """`study.json`."""
+    """The contents of `study.json`: a study's summary, and everything needed to repeat it."""
 
     study: str
+    """Name of the `meshsim` command that made the study, such as "traffic"."""
     command: str
-    """The command that repeats it."""
+    """The shell command that repeats the study."""
     options: dict[str, Any]
     inputs: dict[str, str]
-    """SHA-256 of each file that the command names."""
+    """SHA-256 of each input file named on the command line, keyed by path."""
     summary: dict[str, Any]
     versions: dict[str, str]
 
 
 @dataclass(frozen=True, slots=True)
 class Findings:
-    """What a study found. Tables and figures are by the stem of their files."""
+    """The results of a study. Two `Findings` can be merged with `|`.
+
+    Tables and figures are keyed by their file names without the suffix.
+    """
 
     summary: dict[str, Any]
     tables: Mapping[str, Columns] = field(default_factory=dict)
     figures: Mapping[str, PaperFigure] = field(default_factory=dict)
     files: Mapping[str, str] = field(default_factory=dict)
-    """Texts by file name. Those that begin with `#!` are made executable."""
+    """Extra text files, keyed by file name. A file that starts with `#!` is made executable."""
     credits: Sequence[str] = ()
+    """References to the third-party data and methods used, for `CITATION.md`."""
 
     def __or__(self, other: Findings) -> Findings:
         return Findings(
@@ -65,14 +74,17 @@ class Findings:
 
 
 def study_versions() -> dict[str, str]:
-    """Versions that the results of a study may depend on."""
+    """Return the software versions that a study's results may depend on, including SciPy's."""
     return {**versions(), "scipy": version("scipy")}
 
 
 def folder_for(study: str, wanted: Path | None) -> Path:
-    """The folder asked for, or the first free one of `runs/traffic`, `runs/traffic-2`...
+    """Return the output folder for a study.
 
-    Raises InputError "folder-in-use" if it holds anything but a study of this kind.
+    If `wanted` is None, this is the first unused name such as `runs/traffic` or `runs/traffic-2`.
+
+    Raises:
+        InputError: "folder-in-use" if `wanted` holds anything but a study of the same kind.
     """
     if wanted is None:
         names = (RUNS / (f"{study}-{n}" if n > 1 else study) for n in count(1))
@@ -85,7 +97,11 @@ def folder_for(study: str, wanted: Path | None) -> Path:
 
 
 def write_study(path: Path, record: StudyRecord, findings: Findings) -> None:
-    """Write all files, and put them in place at once. Raises InputError "folder-unwritable"."""
+    """Write a study's folder atomically, with each table as CSV and each figure as PDF and SVG.
+
+    Raises:
+        InputError: "folder-unwritable".
+    """
     with replacing(path) as fresh:
         (fresh / STUDY_FILE).write_bytes(msgspec.json.format(msgspec.json.encode(record)) + b"\n")
         write_citation(fresh, record.command, record.versions, findings.credits)
@@ -108,14 +124,18 @@ def _cells(column: Any) -> list[Any]:
 
 
 def joined(parts: Iterable[Columns]) -> dict[str, Any]:
-    """Tables with the same columns, one below the other. A single value fills its column."""
+    """Concatenate tables that have the same columns. A scalar is repeated to fill its column."""
     filled = [dict(zip(part, np.broadcast_arrays(*part.values()), strict=True)) for part in parts]
     names = filled[0] if filled else ()
     return {name: np.concatenate([np.atleast_1d(part[name]) for part in filled]) for name in names}
 
 
 def read_study(path: Path) -> StudyRecord:
-    """Raises InputError "no-run" or "bad-run"."""
+    """Read `study.json` from a study's folder.
+
+    Raises:
+        InputError: "no-run" if the file cannot be read; "bad-run" if it is invalid.
+    """
     try:
         return msgspec.json.decode((path / STUDY_FILE).read_bytes(), type=StudyRecord)
     except OSError:

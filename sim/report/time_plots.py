@@ -1,7 +1,7 @@
-"""Plots of everything that is sampled, over time.
+"""Plots a run's sampled metrics over time.
 
-`mesh_plots` are those of links, queues and gossip. `metric_plots` gives any other metric a plot of
-its own, so that a new metric is drawn without a change here.
+`mesh_plots` draws dedicated plots for links, queues and gossip. `metric_plots` gives every other
+metric a generic plot, so a new metric appears in reports without any change here.
 """
 
 from __future__ import annotations
@@ -31,25 +31,35 @@ from sim.report.plotting import (
 from sim.report.units import metric_title, unit_of
 
 SampleSeries: TypeAlias = Mapping[str, Mapping[str, Sequence[Sample]]]
-"""Metric, subject ("" is the whole mesh), samples in time order."""
+"""Samples in time order, keyed by metric and then by subject. Subject "" is the whole mesh."""
 
 HEATMAPS = {"held": "Packets held, by node", "shards_held": "Shards held, by node"}
-"""Metrics of nodes, with titles. A node has no sample while its value is 0."""
+"""Per-node metrics that are drawn as heat maps, with their plot titles.
+
+These metrics have no sample for a node while its value is 0.
+"""
 
 PLOTTED_ELSEWHERE = (
     *("held_max", "known_share", "alive", "links_planned", "links_up", "link_bytes"),
     *("link_utilisation_mean", "link_utilisation_worst", "traffic_bytes_s"),
 )
-"""Metrics of `mesh_plots`, which `metric_plots` leaves out."""
+"""Metrics for which `metric_plots` draws no generic plot, since `mesh_plots` covers them."""
 
 LINES_MAX = 6
+"""Maximum number of subjects drawn as separate lines. More are drawn as percentile bands."""
+
 NODES_MAX = 40
+"""Maximum number of nodes in a heat map, busiest first."""
+
 EVENTS_MAX = 12
+"""Maximum number of timeline actions marked on a time axis."""
+
 LINKS_MAX = 12
+"""Maximum number of links in the chart of the busiest links."""
 
 
 def series_of(samples: Iterable[Sample]) -> SampleSeries:
-    """Samples by metric and subject."""
+    """Group samples by metric and then by subject, keeping their order."""
     series: dict[str, dict[str, list[Sample]]] = {}
     for sample in samples:
         series.setdefault(sample.metric, {}).setdefault(sample.subject, []).append(sample)
@@ -57,7 +67,7 @@ def series_of(samples: Iterable[Sample]) -> SampleSeries:
 
 
 def draw_timeline(axes: Axes, clock: TimeAxis, outcome: Outcome) -> None:
-    """The time axis, with the actions of the timeline as marks."""
+    """Label the time axis, and mark the scenario's timeline actions with dashed lines."""
     axes.set_xlim(0, clock.after(outcome.finish))
     axes.set_xlabel(f"{clock.unit} after {format_time(clock.start)[:19].replace('T', ' ')} UTC")
     events = outcome.happened[:EVENTS_MAX]
@@ -77,7 +87,7 @@ def _steps(
     label: str = "",
     scale: float = 1.0,
 ) -> None:
-    """Samples as steps: nothing is interpolated between two of them."""
+    """Draw samples as a step function, without interpolating between them."""
     x = [clock.after(sample.at) for sample in samples]
     y = [scale * sample.value for sample in samples]
     axes.plot(x, y, color=colour, label=label, drawstyle="steps-post")
@@ -87,7 +97,10 @@ def _steps(
 
 
 def mesh_plots(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> list[Plot]:
-    """Gossip, utilisation, busiest links, queues and links, where there are samples."""
+    """Return the plots of gossip, utilisation, busiest links, queues and link counts.
+
+    A plot is omitted if the run has no samples for it.
+    """
     plots = (
         make_plot(outcome, series, clock)
         for make_plot in (_gossip, _utilisation, _busiest_links, _queue, _links)
@@ -110,8 +123,8 @@ def _gossip(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | N
         legend(axes)
 
     caption = (
-        "Known: of all pairs of living nodes, those where the first has a record of the second. "
-        "Alive: of all nodes, those that run."
+        "Known: the percentage of ordered pairs of running nodes in which the first node has a "
+        "record of the second. Alive: the percentage of nodes that are running."
     )
     return Plot("gossip", "Gossip convergence", caption, paint)
 
@@ -124,7 +137,7 @@ def _utilisation(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plo
 
     def paint(axes: Axes) -> None:
         for samples, colour, label in (
-            (worst, ORANGE, "fullest link"),
+            (worst, ORANGE, "busiest link"),
             (mean, BLUE, "mean of links"),
         ):
             x = [clock.after(sample.at) for sample in samples]
@@ -136,8 +149,8 @@ def _utilisation(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plo
         legend(axes)
 
     caption = (
-        "Bytes sent between two samples, as a share of what the link could carry; of each link the "
-        "fuller direction. The axis is logarithmic."
+        "Bytes sent between two samples, as a percentage of link capacity, in the busier "
+        "direction of each link. The axis is logarithmic."
     )
     return Plot("utilisation", "Link utilisation", caption, paint)
 
@@ -183,20 +196,24 @@ def _links(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | No
         return None
 
     def paint(axes: Axes) -> None:
-        _steps(axes, clock, planned, GREY, "planned between living nodes")
-        _steps(axes, clock, up, PURPLE, "of those, up at both ends")
+        _steps(axes, clock, planned, GREY, "planned between running nodes")
+        _steps(axes, clock, up, PURPLE, "planned and up at both ends")
         axes.set_ylabel("links")
         draw_timeline(axes, clock, outcome)
         legend(axes, 2)
 
-    return Plot("links", "Links, planned and up", "As sampled.", paint)
+    return Plot("links", "Links, planned and up", "Number of links at each sample.", paint)
 
 
 # --- any other metric ---------------------------------------------------------------------------
 
 
 def metric_plots(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> list[Plot]:
-    """A plot for each metric that has none yet: of the mesh, of its subjects, or both."""
+    """Return generic plots for the metrics that `mesh_plots` does not cover.
+
+    A metric gets one plot for its mesh-wide samples and one for its per-subject samples, if it has
+    them.
+    """
     plots = []
     for metric, subjects in series.items():
         named = {subject: samples for subject, samples in subjects.items() if subject}
@@ -222,7 +239,7 @@ def _mesh_metric(outcome: Outcome, metric: str, samples: Sequence[Sample], clock
         axes.set_ylabel(_axis_label(metric))
         draw_timeline(axes, clock, outcome)
 
-    return Plot(metric, metric_title(metric), "Of the whole mesh, as sampled.", paint)
+    return Plot(metric, metric_title(metric), "Sampled value for the whole mesh.", paint)
 
 
 def _lines(
@@ -236,12 +253,15 @@ def _lines(
         draw_timeline(axes, clock, outcome)
         legend(axes)
 
-    return Plot(f"{metric}-each", f"{metric_title(metric)}, each", "As sampled.", paint)
+    caption = "Sampled values, with one line per subject (such as a node)."
+    return Plot(f"{metric}-each", f"{metric_title(metric)}, each", caption, paint)
 
 
 def _spread(
     outcome: Outcome, metric: str, named: Mapping[str, Sequence[Sample]], clock: TimeAxis
 ) -> Plot:
+    """Plot a metric of many subjects as its median, interquartile range and full range."""
+
     def paint(axes: Axes) -> None:
         values: dict[int, list[float]] = {}
         for samples in named.values():
@@ -252,21 +272,21 @@ def _spread(
         low, lower, median, upper, high = np.array(
             [np.nanpercentile(values[instant], (0, 25, 50, 75, 100)) for instant in instants]
         ).T
-        axes.fill_between(x, low, high, color=BLUE, alpha=0.15, linewidth=0, label="all")
-        axes.fill_between(x, lower, upper, color=BLUE, alpha=0.3, linewidth=0, label="half")
+        axes.fill_between(x, low, high, color=BLUE, alpha=0.15, linewidth=0, label="range")
+        axes.fill_between(x, lower, upper, color=BLUE, alpha=0.3, linewidth=0, label="middle 50 %")
         axes.plot(x, median, color=BLUE, label="median")
         axes.set_ylabel(_axis_label(metric))
         draw_timeline(axes, clock, outcome)
         legend(axes)
 
-    caption = f"Of {len(named)}: the median, the middle half, and the range."
+    caption = f"Median, interquartile range and full range of {len(named)} sampled series."
     return Plot(f"{metric}-each", f"{metric_title(metric)}, spread", caption, paint)
 
 
 def _heatmap(
     outcome: Outcome, metric: str, named: Mapping[str, Sequence[Sample]], clock: TimeAxis
 ) -> Plot:
-    """The NODES_MAX busiest nodes down, time across, darker for more."""
+    """Plot a per-node metric as a heat map, with a row for each of the busiest nodes over time."""
     total = {node: sum(sample.value for sample in samples) for node, samples in named.items()}
     busiest = sorted(sorted(total, key=lambda node: (-total[node], node))[:NODES_MAX])
     instants = sorted({sample.at for sample in outcome.samples})
@@ -290,7 +310,11 @@ def _heatmap(
             bar.outline.set_visible(False)
         draw_timeline(axes, clock, outcome)
 
-    more = f" The {NODES_MAX} busiest of {len(named)} nodes." if len(named) > NODES_MAX else ""
-    caption = f"As sampled, darker for more; empty is none.{more}"
+    more = (
+        f" Only the {NODES_MAX} busiest of {len(named)} nodes are shown."
+        if len(named) > NODES_MAX
+        else ""
+    )
+    caption = f"Stronger colour means a higher sampled value; a blank cell means zero.{more}"
     size = FigureSize(height_in=height_for_rows(len(busiest)))
     return Plot(f"{metric}-each", HEATMAPS[metric], caption, paint, size)

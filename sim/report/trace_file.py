@@ -1,4 +1,4 @@
-"""Writes the events and effects of a run to `trace.gz`, and reads them back as lines of text."""
+"""Writes the events and effects of a run to `trace.gz`, and reads them back as text."""
 
 from __future__ import annotations
 
@@ -19,28 +19,38 @@ from protocols.types import SECOND, Instant
 from sim.engine.trace import ENTRY_FORMAT, NAME_ENTRY
 
 TRACE_FILE = "trace.gz"
+"""Name of the compressed trace in a run's folder."""
+
 BODY_CHARS_MAX = 300
-"""Of the body of an entry, when printed."""
+"""Maximum number of characters printed for the body of one trace entry."""
 
 _GZIP = 16 + zlib.MAX_WBITS
+"""The zlib `wbits` value that selects the gzip format."""
+
 _FRAMES = ("<FrameReceived", ">SendFrame")
+"""Kinds of trace entries whose body is an encoded link frame."""
 
 
 class TraceFile:
-    """Collects the bytes that a trace hashes in a temporary file, until `save_to`.
+    """Compresses a run's trace into a temporary file until `save_to` copies it to the run's folder.
 
-    That file is on the disk of `near`, if given. Where it has no room the run goes on without it.
+    If the disk fills up, the trace is dropped and the run continues.
+
+    Args:
+        near: A path on the disk that should hold the temporary file. By default the system's
+            temporary directory is used.
     """
 
     def __init__(self, near: Path | None = None) -> None:
         self.trouble = ""
-        """Why there is no trace."""
+        """The write error because of which the trace was dropped, or "" if there was none."""
         places = (near, *near.absolute().parents) if near else ()
         folder = next((place for place in places if place.is_dir()), None)
-        self._file = tempfile.TemporaryFile(dir=folder, buffering=0)  # noqa: SIM115 - as this object
+        self._file = tempfile.TemporaryFile(dir=folder, buffering=0)  # noqa: SIM115 - closed later
         self._packer = zlib.compressobj(5, wbits=_GZIP)
 
     def add(self, data: bytes) -> None:
+        """Append trace bytes, which are the same bytes that go into the run's trace hash."""
         if not self.trouble:
             self._write(self._packer.compress(data))
 
@@ -56,7 +66,10 @@ class TraceFile:
         self._file.close()
 
     def save_to(self, folder: Path) -> None:
-        """Write `trace.gz`, if there is room for it. Nothing can be added afterwards."""
+        """Finish the trace and write it to `trace.gz` in `folder`. Nothing can be added later.
+
+        A write error sets `trouble` instead of raising.
+        """
         if not self.trouble:
             self._write(self._packer.flush())
         if self.trouble:
@@ -71,18 +84,24 @@ class TraceFile:
 
 
 class TraceEntry(NamedTuple):
-    """One event ("<Woke") or effect (">SendFrame") of a node, by its index among all nodes."""
+    """One entry of a trace: an event that a node received, or an effect that it produced."""
 
     at: Instant
     node: int
+    """Index of the node in the run's list of nodes."""
     what: str
+    """The type name, prefixed with "<" for an event ("<Woke") or ">" for an effect."""
     number: int
-    """Of the link, if the entry concerns one."""
+    """The number of the link, if the entry concerns a link."""
     body: bytes
 
 
 def read_trace(path: Path) -> Iterator[TraceEntry]:
-    """The entries of a trace file, in order. Raises InputError "no-trace" or "bad-trace"."""
+    """Yield the entries of a trace file in order.
+
+    Raises:
+        InputError: "no-trace" if the file does not exist; "bad-trace" if it is damaged.
+    """
     if not path.is_file():
         raise InputError("no-trace", f"{path} does not exist: runs under `real` have no trace")
     head = struct.Struct(ENTRY_FORMAT)
@@ -101,7 +120,7 @@ def read_trace(path: Path) -> Iterator[TraceEntry]:
 
 
 def format_entry(entry: TraceEntry, start: Instant, nodes: tuple[str, ...]) -> str:
-    """An entry as text: seconds after the start, node, event or effect, and body."""
+    """Format a trace entry as one line: seconds since `start`, node name, type and body."""
     after_s = (entry.at - start) / SECOND
     return f"{after_s:.9f} {nodes[entry.node]} {entry.what} {_body_text(entry)}".rstrip()
 
@@ -115,4 +134,4 @@ def _body_text(entry: TraceEntry) -> str:
     try:
         return str(msgspec.msgpack.decode(entry.body))[:BODY_CHARS_MAX] if entry.body else ""
     except (msgspec.DecodeError, UnicodeDecodeError):
-        return entry.body.decode("ascii", "replace")[:BODY_CHARS_MAX]  # a digest
+        return entry.body.decode("ascii", "replace")[:BODY_CHARS_MAX]  # the body is a hash

@@ -1,9 +1,13 @@
-"""Units and headings from the names of metrics: `latency_ms_p50` is in ms."""
+"""Derives units and headings from metric names, such as "ms" from `latency_ms_p50`."""
 
 from __future__ import annotations
 
 SHARE = "of 1"
+"""The unit shown for a fraction between 0 and 1."""
+
 _STATISTICS = ("p50", "p90", "p99", "worst", "mean", "min", "max", "least", "most")
+"""Suffixes of a metric name that denote a statistic and follow the unit."""
+
 _UNITS = {
     "ms": "ms",
     "us": "µs",
@@ -22,10 +26,14 @@ _UNITS = {
     "share": SHARE,
     "utilisation": SHARE,
 }
+"""Unit symbol for each unit suffix of a metric name."""
 
 
 def unit_of(metric: str) -> str:
-    """The last part of a name but for statistics; `traffic_bytes_s` is in B/s. "" for a count."""
+    """Return the unit that a metric's name ends in, ignoring statistics, or "" for a count.
+
+    For example, `latency_ms_p50` gives "ms" and `traffic_bytes_s` gives "B/s".
+    """
     parts = metric.rpartition(".")[2].split("_")
     while len(parts) > 1 and parts[-1] in _STATISTICS:
         parts.pop()
@@ -35,13 +43,13 @@ def unit_of(metric: str) -> str:
 
 
 def metric_title(metric: str) -> str:
-    """A metric's name for a heading: `battery_share` is "Battery share"."""
+    """Turn a metric's name into a heading: `battery_share` becomes "Battery share"."""
     text = metric.replace("_", " ").replace(".", ": ")
     return text[:1].upper() + text[1:]
 
 
 def format_number(value: float) -> str:
-    """A number as text, with thousands separated; "none" for NaN."""
+    """Format a number for display, with thousands separators. NaN becomes "none"."""
     if value != value:
         return "none"
     if value == int(value) and abs(value) < 1e15:

@@ -1,7 +1,7 @@
-"""Many runs of one scenario, with statistics that say whether they differ.
+"""Parameter sweeps: many runs of one scenario, with statistics on whether they differ.
 
-A sweep's folder holds `sweep.json` (scenario, driver, values and seeds), a folder for each run
-(`link.loss=0.1/seed-3`), and what sums them up: `summary.json`, `sweep.csv` with a row for each run
-and metric, and `report.html`. `run_sweep` (runner.py) runs only what is missing;
-folder.py says how many processes share one folder.
+A sweep's folder contains `sweep.json` (scenario, driver, values and seeds), one folder per run
+(such as `link.loss=0.1/seed-3`), and three summaries: `summary.json`, `sweep.csv` with a row per
+run and metric, and `report.html`. `run_sweep` in `runner.py` executes only the runs that are
+missing, and `folder.py` lets many processes share one folder.
 """

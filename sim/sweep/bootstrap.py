@@ -1,8 +1,8 @@
-"""Medians with 95 % confidence intervals, by the percentile bootstrap.
+"""Computes medians with 95 % confidence intervals, using the percentile bootstrap.
 
-10,000 resamples by numpy's default generator from a fixed seed, so that results repeat (Efron and
-Tibshirani, An Introduction to the Bootstrap, 1993, chapter 13). An interval of fewer than eight
-values is coarse.
+The method follows Efron and Tibshirani, An Introduction to the Bootstrap, 1993, chapter 13. It
+takes 10,000 resamples from NumPy's default generator with a fixed seed, so results are
+reproducible. With fewer than eight values, the interval is coarse.
 """
 
 from __future__ import annotations
@@ -14,14 +14,24 @@ import msgspec
 import numpy as np
 
 RESAMPLES = 10_000
+"""Number of bootstrap resamples behind each confidence interval."""
+
 CONFIDENCE = 0.95
+"""Confidence level of the bootstrap intervals."""
+
 SEED = 20_260_101
+"""Fixed seed for resampling, so that the same values always give the same interval."""
+
 _BATCH_VALUES_MAX = 4_000_000
-"""Resamples are drawn in batches of at most so many values."""
+"""Maximum number of values resampled in one batch, which bounds memory use."""
 
 
 class ConfidenceInterval(msgspec.Struct, frozen=True):
-    """The median of `n` values, and its interval. One value has no interval."""
+    """The median of `n` values, with its 95 % confidence interval from `low` to `high`.
+
+    The bounds are None if there are fewer than two values, and the median is None if there are
+    none.
+    """
 
     n: int
     median: float | None = None
@@ -30,7 +40,7 @@ class ConfidenceInterval(msgspec.Struct, frozen=True):
 
 
 def median_interval(values: Sequence[float]) -> ConfidenceInterval:
-    """The median of all values but NaN, which stands for no measurement."""
+    """Return the median and its confidence interval, ignoring NaN (not measured)."""
     known = np.array([value for value in values if value == value], dtype=np.float64)
     if known.size == 0:
         return ConfidenceInterval(0)
@@ -44,18 +54,25 @@ def median_interval(values: Sequence[float]) -> ConfidenceInterval:
 
 @lru_cache(1_024)
 def _median_bounds(values: bytes) -> tuple[float, float]:
-    """Summary, table and plot ask for the same; of 1,000 runs one takes a fifth of a second."""
+    """Return the confidence bounds for the median of float64 values, passed as bytes.
+
+    The result is cached because the summary, table and plot all need the same interval, which takes
+    0.2 s to compute for 1,000 runs.
+    """
     return _bounds(_medians(np.frombuffer(values), _generator()))
 
 
 def difference_interval(
     ours: Mapping[int, float], theirs: Mapping[int, float]
 ) -> tuple[ConfidenceInterval, bool]:
-    """Their values less ours, both by seed, and whether they were paired.
+    """Estimate `theirs` minus `ours`, each of which maps seeds to measured values.
 
-    Runs of one seed have the same workload. If both sides have the same seeds, the differences of
-    the pairs are resampled, which cancels the effect of the workload. Otherwise each side is
-    resampled by itself.
+    Runs with the same seed have the same workload. If both sides have the same seeds, the paired
+    differences are resampled, which cancels the effect of the workload. Otherwise each side is
+    resampled independently.
+
+    Returns:
+        The difference with its confidence interval, and whether the values were paired.
     """
     ours = {seed: value for seed, value in ours.items() if value == value}
     theirs = {seed: value for seed, value in theirs.items() if value == value}
@@ -79,7 +96,7 @@ def _generator() -> np.random.Generator:
 
 
 def _medians(values: np.ndarray, generator: np.random.Generator) -> np.ndarray:
-    """The median of each of RESAMPLES resamples."""
+    """Resample the values with replacement `RESAMPLES` times, and return each median."""
     rows = max(1, _BATCH_VALUES_MAX // values.size)
     medians = []
     for begin in range(0, RESAMPLES, rows):

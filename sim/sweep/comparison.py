@@ -1,4 +1,4 @@
-"""Compares groups of runs, metric by metric, and says whether they differ."""
+"""Compares groups of runs, metric by metric, and decides whether they differ significantly."""
 
 from __future__ import annotations
 
@@ -17,45 +17,57 @@ from sim.sweep.bootstrap import ConfidenceInterval, difference_interval, median_
 
 
 class RunGroup(NamedTuple):
-    """Runs whose medians are compared: those of a folder, or of one setting of a sweep."""
+    """Runs that are summarized together: those in one folder, or one setting of a sweep."""
 
     label: str
     records: tuple[RunRecord, ...]
 
     def values(self, metric: str) -> dict[int, float]:
-        """By seed. NaN where the metric was not measured."""
+        """Return a metric's value for each seed, with NaN where it was not measured."""
         return {r.seed: r.metrics.get(metric, float("nan")) for r in self.records}
 
 
 class MetricCell(msgspec.Struct, frozen=True):
-    """A metric of a group, and its difference to the first group (None for the first itself)."""
+    """One group's median for a metric, and how it differs from the first group's."""
 
     value: ConfidenceInterval
     difference: ConfidenceInterval | None = None
+    """This group's value minus the first group's. None for the first group itself."""
     paired: bool = False
+    """Whether the difference was computed from pairs of runs with the same seed."""
     verdict: str = ""
-    """`same`, `higher`, `lower`, or `unclear` if the interval contains 0. `differs` if there is no
-    interval, as with one run each."""
+    """The comparison in one word: `same`, `higher`, `lower`, `unclear` or `differs`.
+
+    `unclear` means that the confidence interval contains 0. `differs` means that the values differ
+    but there is no interval, as with one run per group. Empty if nothing was compared.
+    """
 
 
 class MetricRow(msgspec.Struct, frozen=True):
+    """One metric in a comparison, with a cell for each group of runs."""
+
     metric: str
     unit: str
     cells: tuple[MetricCell, ...]
 
 
 class Comparison(msgspec.Struct, frozen=True):
-    """`met` has for each group the runs as expected, and all runs."""
+    """The result of `meshsim compare`: a table with a column per group and a row per metric."""
 
     groups: tuple[str, ...]
     drivers: tuple[str, ...]
     scenarios: tuple[str, ...]
     met: tuple[tuple[int, int], ...]
+    """Two counts for each group: the runs that met their expectations, and all runs."""
     rows: tuple[MetricRow, ...]
 
 
 def compare_groups(groups: Sequence[RunGroup], everything: bool = False) -> Comparison:
-    """Compare every group with the first; `everything` includes counters and notes."""
+    """Compare every group of runs with the first group.
+
+    Args:
+        everything: Also compare internal counters and the counts of notes.
+    """
     names = dict.fromkeys(name for g in groups for r in g.records for name in r.metrics)
     rows = (_row(name, groups) for name in names if everything or not is_counter(name, groups))
     return Comparison(
@@ -68,7 +80,11 @@ def compare_groups(groups: Sequence[RunGroup], everything: bool = False) -> Comp
 
 
 def is_counter(name: str, groups: Iterable[RunGroup]) -> bool:
-    """Whether a metric is not in `meshsim metrics`, not measured by a script, and not expected."""
+    """Return whether a metric is an internal counter, which summaries hide by default.
+
+    A metric is a counter unless `meshsim metrics` lists it, a script measured it, or a scenario has
+    an expectation on it.
+    """
     if name in METRICS:
         return False
     records = [record for group in groups for record in group.records]
@@ -79,9 +95,14 @@ def is_counter(name: str, groups: Iterable[RunGroup]) -> bool:
 def groups_of(
     folders: Sequence[Path], records_in: Callable[[Path], Sequence[RunRecord]]
 ) -> list[RunGroup]:
-    """A group for each folder, or for each setting of a sweep. Raises InputError "no-run".
+    """Read the runs in the folders and group them, one group per folder or sweep setting.
 
-    `records_in` reads a folder of several runs.
+    Args:
+        records_in: Reads the records from a folder that contains several runs.
+
+    Raises:
+        InputError: "no-run" if a folder has no runs; "mixed-runs" if it has several runs with the
+            same seed and setting.
     """
     groups = []
     for folder in folders:
@@ -123,7 +144,10 @@ def _row(metric: str, groups: Sequence[RunGroup]) -> MetricRow:
 def verdict_of(
     difference: ConfidenceInterval, ours: dict[int, float], theirs: dict[int, float]
 ) -> str:
-    """The `MetricCell.verdict` of a difference; "" if a side has no values."""
+    """Classify a difference as `same`, `higher`, `lower`, `unclear` or `differs`.
+
+    `MetricCell.verdict` defines these words. Returns "" if either side has no values.
+    """
     if difference.median is None:
         return ""
     known = [sorted(v for v in side.values() if v == v) for side in (ours, theirs)]

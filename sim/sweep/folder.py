@@ -1,8 +1,9 @@
-"""The folder of a sweep, which any number of processes and machines fill at once.
+"""Manages a sweep's folder, which any number of processes and machines can write to at once.
 
-The runs that lie in it are the truth: `find_runs` reads them, whoever made them, and all else is
-made from these. A run appears whole (`sim/report/atomic.py`). What begins with a dot is no run of
-the sweep: a draft, or something in `.set-aside`.
+The run folders inside it are the source of truth: `find_runs` reads them, whichever process wrote
+them, and all summaries are derived from them. Each run appears atomically (see
+`sim/report/atomic.py`). Names that begin with a dot do not count as runs: they are drafts
+(temporary folders of runs being written) or the `.set-aside` folder.
 """
 
 from __future__ import annotations
@@ -35,16 +36,26 @@ from sim.scenario.schema import Scenario
 from sim.sweep.trial import Axis, Trial
 
 PLAN = "sweep.json"
+"""Name of the file that holds a sweep's `SweepPlan` and marks the folder as a sweep."""
+
 LOCK = "sweep.lock"
+"""Name of the file on which the processes that share a sweep's folder take their locks."""
+
 SET_ASIDE = ".set-aside"
+"""Name of the subfolder that keeps outdated, damaged and failed runs, which do not count."""
 
 _DRAFT = re.compile(r"\.(?P<name>seed-\d+)\.(part|old)-\w+")
+"""Matches the name of a run's temporary folder, and captures the run's final name."""
+
 _JOB_OUTPUT = re.compile(r".*\.(out|err|log|[oe]\d+([.-]\d+)?)")
-"""What Slurm, PBS, LSF and Grid Engine write before a job begins."""
+"""Matches the log files that Slurm, PBS, LSF and Grid Engine create before a job starts.
+
+A folder that contains only such files still counts as empty.
+"""
 
 
 class SweepPlan(msgspec.Struct, frozen=True):
-    """`sweep.json`: the scenario of a sweep's folder, and the last command that swept it."""
+    """The contents of `sweep.json`: the sweep's scenario, and the last command that ran it."""
 
     scenario: str
     driver: str
@@ -52,19 +63,26 @@ class SweepPlan(msgspec.Struct, frozen=True):
     seeds: tuple[int, ...]
     command: str
     asked: Scenario
-    """Before any changes."""
+    """The scenario before any `--set` overrides are applied."""
     files_digest: str = ""
+    """Hash of the scenario's script and satellite catalogue."""
     version: str = ""
-    """Of meshd; "" in sweeps of release 0.1.0."""
+    """Version of meshd that ran the sweep. Empty in sweeps from release 0.1.0."""
 
 
 class FoundRun(NamedTuple):
+    """A complete run found on disk: its folder and its parsed `result.json`."""
+
     path: Path
     record: RunRecord
 
 
 def read_plan(folder: Path) -> SweepPlan:
-    """Raises InputError "no-sweep"."""
+    """Read `sweep.json` from a sweep's folder.
+
+    Raises:
+        InputError: "no-sweep" if the file is missing or invalid.
+    """
     try:
         return msgspec.json.decode((folder / PLAN).read_bytes(), type=SweepPlan)
     except (OSError, msgspec.DecodeError):
@@ -73,9 +91,12 @@ def read_plan(folder: Path) -> SweepPlan:
 
 
 def claim_folder(folder: Path, plan: SweepPlan) -> None:
-    """Write the plan into a free folder, or one with a sweep or runs of this scenario and driver.
+    """Check that a folder can be used for this sweep, and write `sweep.json` into it.
 
-    Raises InputError "folder-in-use" or "folder-unwritable".
+    The folder must be new or empty, or hold a sweep or runs of the same scenario and driver.
+
+    Raises:
+        InputError: "folder-in-use" or "folder-unwritable".
     """
     check_writable(folder)
     try:
@@ -94,7 +115,10 @@ def claim_folder(folder: Path, plan: SweepPlan) -> None:
 
 
 def _owner(folder: Path) -> tuple[str, str] | None:
-    """Scenario and driver, by the plan; if that is lost or damaged, by a run."""
+    """Return the scenario and driver that a folder belongs to, or None if it has no sweep.
+
+    They are read from `sweep.json`, or from one of the runs if that file is missing or damaged.
+    """
     with suppress(InputError):
         plan = read_plan(folder)
         return plan.scenario, plan.driver
@@ -111,7 +135,7 @@ def as_json(record: msgspec.Struct) -> bytes:
 
 
 def run_folders(folder: Path) -> Iterator[Path]:
-    """Every folder below this one that has a record and is not hidden, in order of names."""
+    """Yield every non-hidden folder at or below `folder` that has a `result.json`, by name."""
     seen = set()
     for place, folders, files in os.walk(folder, followlinks=True):
         is_new = (real := os.path.realpath(place)) not in seen
@@ -124,7 +148,7 @@ def run_folders(folder: Path) -> Iterator[Path]:
 
 
 def whole_record(path: Path) -> RunRecord | None:
-    """The record of a run; None where there is none, or it is damaged."""
+    """Return the record of the run in a folder, or None if the run is missing or damaged."""
     try:
         record = read_record(path)
     except InputError:
@@ -133,22 +157,25 @@ def whole_record(path: Path) -> RunRecord | None:
 
 
 def find_runs(folder: Path) -> tuple[list[FoundRun], list[Path]]:
-    """The whole runs below a folder, and the damaged ones."""
+    """Return the complete runs below a folder, and the paths of the damaged ones."""
     records = {path: whole_record(path) for path in run_folders(folder)}
     whole = [FoundRun(path, record) for path, record in records.items() if record is not None]
     return whole, [path for path, record in records.items() if record is None]
 
 
 def is_finished(folder: Path, trial: Trial) -> bool:
-    """Whether the run of a trial is in its own place."""
+    """Return whether a trial's own subfolder already holds a complete run of that trial."""
     record = whole_record(path := folder / trial.folder)
     return record is not None and trial.is_done(path, record)
 
 
 def save_run(folder: Path, trial: Trial, run: FinishedRun) -> None:
-    """Put a run in its place. What is there of another scenario, or damaged, is set aside.
+    """Save a trial's run in the sweep's folder, unless another process already has.
 
-    Raises InputError "folder-unwritable", unless another process has put the same run there.
+    An outdated or damaged run in the same place is first moved to `.set-aside`.
+
+    Raises:
+        InputError: "folder-unwritable" if the run cannot be written and is not already there.
     """
     if is_finished(folder, trial):
         return
@@ -161,7 +188,7 @@ def save_run(folder: Path, trial: Trial, run: FinishedRun) -> None:
 
 
 def aside_of(folder: Path, trial: Trial) -> Path:
-    """A new place in `.set-aside`."""
+    """Return a new, unique path inside `.set-aside` for a run of this trial."""
     path = folder / SET_ASIDE / trial.folder
     return path.with_name(draft_of(path, "of").name[1:].replace(".of-", "-"))
 
@@ -177,8 +204,11 @@ def _set_aside(folder: Path, trial: Trial) -> None:
 
 
 def clear_drafts(folder: Path) -> None:
-    """Of drafts that ended processes have left: whole runs get their place, and those of runs that
-    have it are removed. A process that still writes one finds its run in place.
+    """Recover or delete the temporary run folders that killed processes left behind.
+
+    A complete draft is renamed to its final name if that is free. If the final folder already holds
+    a complete run, an incomplete or equivalent draft is deleted. This is safe even if a process is
+    still writing the draft, because that process then finds its run already saved.
     """
     for draft in sorted(folder.glob("[!.]*/.seed-*")):
         if (match := _DRAFT.fullmatch(draft.name)) is None:
@@ -199,10 +229,14 @@ def clear_drafts(folder: Path) -> None:
 
 @contextmanager
 def locked(folder: Path, what: str, *, wait: bool) -> Iterator[bool]:
-    """Yields whether this process has `what` to itself; with `wait` it always has.
+    """Hold an inter-process lock named `what`, and yield whether it was acquired.
 
-    Locks are bytes of one file, and end with their process. They only save work: where the file
-    system has none, all processes go ahead.
+    Each lock is a one-byte range of the sweep's lock file, and is released when its process exits.
+    The locks only avoid duplicate work, so on a file system without locking every process gets
+    True.
+
+    Args:
+        wait: Block until the lock is free, instead of yielding False.
     """
     with ExitStack() as stack:
         try:

@@ -1,4 +1,4 @@
-"""The page of a sweep: each metric against the values that were set, with medians and intervals."""
+"""Builds a sweep's HTML report: medians and confidence intervals for each metric and setting."""
 
 from __future__ import annotations
 
@@ -14,11 +14,14 @@ from sim.sweep.comparison import RunGroup, is_counter
 from sim.sweep.summary import Changes, SavedSweep
 
 PLOTS_MAX = 40
+"""Maximum number of plots in a sweep's report."""
+
 LINES_MAX = 9
+"""Maximum number of lines in one plot of a sweep's report."""
 
 
 def sweep_report_of(sweep: SavedSweep) -> str:
-    """The page as HTML."""
+    """Return a sweep's report as a self-contained HTML page."""
     plan = sweep.plan
     records = sweep.records
     met = sum(record.met for record in records)
@@ -37,10 +40,11 @@ def sweep_report_of(sweep: SavedSweep) -> str:
             "Run it again",
             f"<pre>{escape(plan.command)}</pre>",
             html.paragraph(
-                "Finished runs are not repeated. Intervals are 95 % of 10,000 bootstrap medians "
-                "from a fixed seed; with fewer than eight seeds they are coarse. Beside this page: "
-                "sweep.csv (a row for each run and metric), summary.json, and a folder for each "
-                "run, whose own page `meshsim plot` draws."
+                "This command skips runs that have already finished. Intervals are 95 % "
+                "confidence intervals of the median, from 10,000 bootstrap resamples with a fixed "
+                "seed; they are coarse with fewer than eight seeds. This folder also contains "
+                "sweep.csv (one row per run and metric), summary.json, and a folder for each run. "
+                "Use `meshsim plot` on a run's folder to create its own report."
             ),
         ),
         "<footer>Times are UTC.</footer>",
@@ -48,7 +52,7 @@ def sweep_report_of(sweep: SavedSweep) -> str:
 
 
 def sweep_plots(sweep: SavedSweep) -> list[Plot]:
-    """A plot for each metric that differs between runs."""
+    """Return a plot for each metric whose value varies between runs, except internal counters."""
     groups = list(sweep.groups.values())
     names = dict.fromkeys(name for record in sweep.records for name in record.metrics)
     plots = []
@@ -69,7 +73,7 @@ def _plot(sweep: SavedSweep, metric: str) -> Plot:
 
 
 def _by_value(axes: Axes, sweep: SavedSweep, metric: str) -> None:
-    """The first path across, and a line for each combination of the others."""
+    """Plot a metric against the first swept key, with a line per combination of the other keys."""
     path, values = sweep.plan.axes[0]
     try:
         places = [float(value) for value in values]
@@ -79,7 +83,7 @@ def _by_value(axes: Axes, sweep: SavedSweep, metric: str) -> None:
     x_of = dict(zip(values, places, strict=True))
     lines: dict[Changes, list[tuple[float, RunGroup]]] = {}
     for changes, group in sweep.groups.items():
-        if changes and changes[0][0] == path:  # else it is in the tables alone
+        if changes and changes[0][0] == path:  # other settings appear only in the tables
             lines.setdefault(changes[1:], []).append((x_of[changes[0][1]], group))
     for number, (others, points) in enumerate(list(lines.items())[:LINES_MAX]):
         _line(axes, metric, points, SERIES[number % len(SERIES)], _label(others))
@@ -91,6 +95,7 @@ def _by_value(axes: Axes, sweep: SavedSweep, metric: str) -> None:
 def _line(
     axes: Axes, metric: str, points: Sequence[tuple[float, RunGroup]], colour: str, label: str
 ) -> None:
+    """Draw one line of medians with error bars, and a faint dot for each run."""
     x = []
     y = []
     below = []
@@ -109,6 +114,7 @@ def _line(
 
 
 def _by_seed(axes: Axes, sweep: SavedSweep, metric: str) -> None:
+    """Plot a metric against the seed, for a sweep that varies no scenario key."""
     for group in sweep.groups.values():
         values = group.values(metric)
         axes.plot(list(values), list(values.values()), "o", color=BLUE, markersize=4)
@@ -117,7 +123,7 @@ def _by_seed(axes: Axes, sweep: SavedSweep, metric: str) -> None:
             axes.axhline(interval.median, color=BLUE, linewidth=1)
         if interval.low is not None and interval.high is not None:
             axes.axhspan(interval.low, interval.high, color=BLUE, alpha=0.14, linewidth=0)
-    axes.set_xlabel("seed (the line is the median, the band its interval)")
+    axes.set_xlabel("seed (line: median; band: 95 % confidence interval)")
 
 
 def _warning(text: str) -> str:

@@ -1,7 +1,7 @@
-"""Runs one scenario under many seeds and settings, and summarizes the results.
+"""Runs one scenario with many seeds and settings, and summarizes the results.
 
-`run_sweep` does the runs that are not in the sweep's folder yet, so that an interrupted sweep
-continues where it was. `sum_up` writes the table, the summary and the page of all that are.
+`run_sweep` executes the runs that are not yet in the sweep's folder, so an interrupted sweep
+resumes where it stopped. `sum_up` writes the table, summary and report for all runs in the folder.
 """
 
 from __future__ import annotations
@@ -40,23 +40,32 @@ from sim.sweep.trial import Axis, Trial
 from sim.sweep.workers import Workers
 
 _SEEDS = re.compile(r"(\d+)(?:\.\.(\d+))?")
+"""Matches one item of `--seeds`: a number, or an inclusive range such as `0..31`."""
+
 _SEED_RANGE_MAX = 100_000
+"""Maximum number of seeds in one range of `--seeds`."""
 
 
 class SweepProgress(NamedTuple):
-    """How far a sweep is. `last` ended last, and `trouble` is its error code."""
+    """A progress report from a sweep: `done` of its `total` runs have ended."""
 
     done: int
     total: int
     last: Trial | None = None
+    """The trial that just ended. None in the first report, which counts runs already on disk."""
     trouble: str = ""
+    """Error code of the trial that just ended, or "" if it succeeded."""
 
 
 ProgressCallback: TypeAlias = Callable[[SweepProgress], None]
 
 
 def parse_seeds(text: str) -> tuple[int, ...]:
-    """`0..31`, `1,2,5` or both, without duplicates. Raises InputError "bad-seeds"."""
+    """Parse seeds written as `0..31`, `1,2,5` or a mix of both, dropping duplicates.
+
+    Raises:
+        InputError: "bad-seeds" if the text is malformed or a range is too long.
+    """
     seeds: dict[int, None] = {}
     for part in text.split(","):
         match = _SEEDS.fullmatch(part.strip())
@@ -69,7 +78,11 @@ def parse_seeds(text: str) -> tuple[int, ...]:
 
 
 def parse_axes(texts: Sequence[str]) -> tuple[Axis, ...]:
-    """`link.loss=0,0.01` as a path and its values. Raises ScenarioError."""
+    """Parse `--set` arguments such as `link.loss=0,0.01` into scenario keys and their values.
+
+    Raises:
+        ScenarioError: If an argument is malformed or a key is set twice.
+    """
     axes = tuple(map(parse_override, texts))
     paths = [path for path, _ in axes]
     for path in paths:
@@ -83,7 +96,7 @@ def default_sweep_folder(scenario: str, driver: str) -> Path:
 
 
 class Sweep(NamedTuple):
-    """The runs of a sweep, and the folder for their results."""
+    """A sweep that is ready to run: its output folder, its plan, and all its trials."""
 
     folder: Path
     plan: SweepPlan
@@ -91,10 +104,15 @@ class Sweep(NamedTuple):
 
 
 def run_sweep(sweep: Sweep, workers: Workers, report: ProgressCallback) -> list[FailedTrial]:
-    """Do the runs that are missing, each into its own folder; returns those that failed.
+    """Execute the runs that are missing from the sweep's folder, and return those that failed.
 
-    It may be interrupted at any time and called again, also by many processes at once. Raises
-    InputError "folder-in-use" or "folder-unwritable".
+    The function is safe to interrupt at any time and call again, even from many processes at once.
+
+    Args:
+        report: Called once at the start, and again whenever a run ends.
+
+    Raises:
+        InputError: "folder-in-use" or "folder-unwritable".
     """
     folder = sweep.folder
     trials = sweep.trials
@@ -115,7 +133,10 @@ def run_sweep(sweep: Sweep, workers: Workers, report: ProgressCallback) -> list[
 
 
 def records_of(sweep: Sweep) -> list[RunRecord | None]:
-    """That of each trial, wherever in the folder its run lies; None for one that is missing."""
+    """Return the saved record of each trial, in order, with None for each missing run.
+
+    A run counts wherever it is below the sweep's folder, even if it was copied from elsewhere.
+    """
     found: dict[tuple[frozenset[Override], int], list[FoundRun]] = {}
     for run in find_runs(sweep.folder)[0]:
         found.setdefault((frozenset(run.record.changes), run.record.seed), []).append(run)
@@ -130,10 +151,18 @@ def records_of(sweep: Sweep) -> list[RunRecord | None]:
 def sum_up(
     folder: Path, plan: SweepPlan | None = None, failed: Sequence[FailedTrial] = ()
 ) -> SweepSummary:
-    """Write table, summary and page of all runs in a folder.
+    """Write `sweep.csv`, `summary.json` and `report.html` for all runs in a sweep's folder.
 
-    Of processes that end together each takes its turn, and most find all written. Without locks the
-    last to write looks once more. Raises InputError "no-sweep" or "folder-unwritable".
+    Processes that finish together take turns under a lock, and most find the files up to date. In
+    case the file system has no locks, the folder is read again after each write until the table
+    stops changing.
+
+    Args:
+        plan: The sweep's plan. By default it is read from the folder.
+        failed: The failed runs to list in the summary.
+
+    Raises:
+        InputError: "no-sweep" or "folder-unwritable".
     """
     with locked(folder, SUMMARY, wait=True):
         clear_drafts(folder)
@@ -148,7 +177,10 @@ def sum_up(
 
 
 def _write_summaries(folder: Path, sweep: SavedSweep, files: dict[str, bytes]) -> None:
-    """A page is never older than the files beside it: it goes before they change."""
+    """Write the summary files that have changed, and regenerate the report if needed.
+
+    The old report is deleted first, so that a report is never older than the files next to it.
+    """
     changed = {name: data for name, data in files.items() if _content(folder / name) != data}
     if changed:
         with suppress(OSError):
@@ -156,7 +188,7 @@ def _write_summaries(folder: Path, sweep: SavedSweep, files: dict[str, bytes]) -
     for name, data in changed.items():
         replace_file(folder / name, data)
     if sweep.groups and not (folder / REPORT_FILE).exists():
-        from sim.sweep.report import sweep_report_of  # matplotlib: not before it is needed
+        from sim.sweep.report import sweep_report_of  # matplotlib is slow to import
 
         replace_file(folder / REPORT_FILE, sweep_report_of(sweep).encode())
 

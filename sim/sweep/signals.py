@@ -1,4 +1,4 @@
-"""The signals by which a batch system ends a job, taken as Ctrl-C is."""
+"""Handles the signals with which batch systems end a job in the same way as Ctrl-C."""
 
 from __future__ import annotations
 
@@ -8,11 +8,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 ENDING_SIGNALS = (signal.SIGTERM, signal.SIGHUP, signal.SIGXCPU, signal.SIGUSR1, signal.SIGUSR2)
-"""Slurm and PBS send the first; a closed terminal, `ulimit -t`, LSF and Grid Engine the others."""
+"""Signals that ask a run or sweep to shut down.
+
+Slurm and PBS send SIGTERM. The others come from a closed terminal, `ulimit -t`, LSF and Grid
+Engine.
+"""
 
 
 class Terminated(KeyboardInterrupt):
-    """One of ENDING_SIGNALS has come."""
+    """The exception raised when a termination signal arrives. `number` is the signal's number.
+
+    It subclasses `KeyboardInterrupt`, so the code that cleans up after Ctrl-C handles it too.
+    """
 
     def __init__(self, number: int) -> None:
         super().__init__(signal.Signals(number).name)
@@ -20,13 +27,17 @@ class Terminated(KeyboardInterrupt):
 
 
 def heeded_signals() -> list[signal.Signals]:
-    """ENDING_SIGNALS without those that this process was told to ignore, as by nohup."""
+    """Return the termination signals that this process does not ignore (as under `nohup`)."""
     return [number for number in ENDING_SIGNALS if signal.getsignal(number) != signal.SIG_IGN]
 
 
 @contextmanager
 def interruptible() -> Iterator[None]:
-    """Within the block the first such signal raises `Terminated`; later ones let it clean up."""
+    """Raise `Terminated` in the block when the first termination signal arrives.
+
+    Later signals are ignored so that cleanup can finish. This has no effect outside the main
+    thread.
+    """
     has_come = False
 
     def on_signal(number: int, frame: object) -> None:
@@ -46,7 +57,10 @@ def interruptible() -> Iterator[None]:
 
 @contextmanager
 def undisturbed() -> Iterator[None]:
-    """Signals that would interrupt the block are handled when it has ended."""
+    """Defer Ctrl-C, SIGALRM and termination signals until the block has ended.
+
+    This has no effect outside the main thread.
+    """
     came: list[int] = []
     is_main = threading.current_thread() is threading.main_thread()
     numbers = (*ENDING_SIGNALS, signal.SIGINT, signal.SIGALRM) if is_main else ()

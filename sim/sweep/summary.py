@@ -1,7 +1,7 @@
-"""What sums up the runs in the folder of a sweep: `sweep.csv` and `summary.json`.
+"""Summarizes the runs in a sweep's folder as `sweep.csv` and `summary.json`.
 
-`read_sweep` sorts all runs that lie there by their settings; `summary_of` and `table_of` follow
-from that alone, so every process that finds the same runs writes the same bytes.
+`read_sweep` groups all runs in the folder by setting. `summary_of` and `table_of` are pure
+functions of that result, so every process that finds the same runs writes the same bytes.
 """
 
 from __future__ import annotations
@@ -25,19 +25,23 @@ from sim.sweep.folder import FoundRun, SweepPlan, find_runs, read_plan
 from sim.sweep.trial import Axis, is_run_of
 
 TABLE = "sweep.csv"
+"""Name of a sweep's CSV file, which has one row per run and metric."""
+
 SUMMARY = "summary.json"
+"""Name of the file that holds a sweep's `SweepSummary`."""
 
 Changes = tuple[Override, ...]
 
 
 class SavedSweep(NamedTuple):
-    """The finished runs of a sweep, by their changes. The plan has their values and seeds."""
+    """The finished runs in a sweep's folder, grouped by their `--set` overrides."""
 
     plan: SweepPlan
+    """The sweep's plan, with its values and seeds replaced by those of the runs that were found."""
     groups: Mapping[Changes, RunGroup]
     warnings: tuple[str, ...] = ()
     folders: tuple[Path, ...] = ()
-    """Of the runs in `groups`, by name."""
+    """The folders of the runs in `groups`, in order of their names."""
 
     @property
     def records(self) -> list[RunRecord]:
@@ -45,7 +49,7 @@ class SavedSweep(NamedTuple):
 
 
 class FailedTrial(msgspec.Struct, frozen=True):
-    """A run that failed. The next call of `run_sweep` repeats it."""
+    """A run that ended with an error. The next call of `run_sweep` retries it."""
 
     changes: Changes
     seed: int
@@ -54,30 +58,39 @@ class FailedTrial(msgspec.Struct, frozen=True):
 
 
 class SettingSummary(msgspec.Struct, frozen=True):
-    """The medians of all seeds under one setting."""
+    """Statistics over all seeds for one setting, which is one combination of `--set` values."""
 
     changes: Changes
     runs: int
     met: int
+    """Number of runs that met their expectations."""
     metrics: dict[str, ConfidenceInterval]
 
 
 class SweepSummary(msgspec.Struct, frozen=True):
-    """`summary.json`. `failed` are those of the command that wrote it."""
+    """The contents of `summary.json`: run counts and the statistics of each setting."""
 
     scenario: str
     driver: str
     runs: int
     met: int
+    """Number of runs that met their expectations."""
     settings: tuple[SettingSummary, ...]
     failed: tuple[FailedTrial, ...]
+    """The runs that failed in the command that wrote this file. Earlier failures are not kept."""
     warnings: tuple[str, ...] = ()
 
 
 def read_sweep(folder: Path, plan: SweepPlan | None = None) -> SavedSweep:
-    """The runs of a plan's scenario in a folder, one of each setting and seed.
+    """Read the runs in a sweep's folder, keeping one run per setting and seed.
 
-    Raises InputError "no-sweep" where there is no plan.
+    Runs that are damaged, or come from another scenario or version, are left out with a warning.
+
+    Args:
+        plan: Decides which runs belong to the sweep. By default it is read from the folder.
+
+    Raises:
+        InputError: "no-sweep" if no plan is given and the folder has none.
     """
     plan = plan or read_plan(folder)
     whole, damaged = find_runs(folder)
@@ -97,7 +110,7 @@ def read_sweep(folder: Path, plan: SweepPlan | None = None) -> SavedSweep:
     counted = {run.path for run in ours}
     others = [run.path for run in whole if run.path not in counted]
     warnings = (
-        *_left_out(others, folder, "of another scenario, or another version of it or of meshd"),
+        *_left_out(others, folder, "from another scenario, or another version of it or of meshd"),
         *_left_out(damaged, folder, "damaged"),
         *seed_warnings(groups.values()),
     )
@@ -107,7 +120,7 @@ def read_sweep(folder: Path, plan: SweepPlan | None = None) -> SavedSweep:
 
 
 def seed_warnings(groups: Iterable[RunGroup]) -> tuple[str, ...]:
-    """Says so where the runs of a group are one and the same, whatever their seeds."""
+    """Return a warning if a group has several seeds although its scenario ignores the seed."""
     for group in groups:
         first, *others = group.records
         is_one = others and all(other.asked == first.asked for other in others)
@@ -117,6 +130,7 @@ def seed_warnings(groups: Iterable[RunGroup]) -> tuple[str, ...]:
 
 
 def _runs_of(plan: SweepPlan, runs: Iterable[FoundRun]) -> list[FoundRun]:
+    """Return the runs that match the plan's scenario, driver, input files and meshd version."""
     scenarios: dict[Changes, Scenario | None] = {}
 
     def belongs(record: RunRecord) -> bool:
@@ -134,10 +148,15 @@ def _runs_of(plan: SweepPlan, runs: Iterable[FoundRun]) -> list[FoundRun]:
 
 
 _OWN_FILES = {"script", "catalog"}
+"""Scenario keys that name an input file. A run that overrides one has its own file hash."""
 
 
 def _changed(asked: Scenario, record: RunRecord) -> Scenario | None:
-    """With the changes of a run; None if they do not fit. Files that they name were written out."""
+    """Apply a run's overrides to the sweep's scenario, or return None if they are invalid for it.
+
+    If an override names a file of stations or Python code, its contents are taken from the run's
+    record, where they were stored inline.
+    """
     try:
         scenario = with_overrides(asked, record.changes)
     except ScenarioError:
@@ -152,7 +171,10 @@ def _changed(asked: Scenario, record: RunRecord) -> Scenario | None:
 
 
 def _axes(planned: Sequence[Axis], settings: Iterable[Changes]) -> tuple[Axis, ...]:
-    """The paths and values that runs have: in the plan's order if that has all, else sorted."""
+    """Return the swept keys and the values that occur in the runs' settings.
+
+    A key's values keep the plan's order if the plan lists all of them. Otherwise they are sorted.
+    """
     given = dict(planned)
     found = dict[str, set[str]]()
     for path, value in (change for changes in settings for change in changes):
@@ -180,17 +202,22 @@ def _rank(changes: Changes, axes: Sequence[Axis]) -> list[int]:
 def _left_out(paths: Sequence[Path], folder: Path, why: str) -> Iterator[str]:
     if paths:
         more = f" and {len(paths) - 1:,} more" if len(paths) > 1 else ""
-        yield f"left out, as {why}: {paths[0].relative_to(folder)}{more}"
+        yield f"ignored runs that are {why}: {paths[0].relative_to(folder)}{more}"
 
 
 def require_runs(sweep: SavedSweep, folder: Path) -> SavedSweep:
-    """Raises InputError "no-run" for a sweep without any."""
+    """Return the sweep unchanged if it has at least one finished run.
+
+    Raises:
+        InputError: "no-run" if it has none.
+    """
     if not sweep.groups:
         raise InputError("no-run", f"no run of the sweep in {folder} is finished")
     return sweep
 
 
 def summary_of(sweep: SavedSweep, failed: Sequence[FailedTrial] = ()) -> SweepSummary:
+    """Compute the run counts and each setting's medians for `summary.json`."""
     records = sweep.records
     return SweepSummary(
         scenario=sweep.plan.scenario,
@@ -215,7 +242,10 @@ def _setting(changes: Changes, group: RunGroup) -> SettingSummary:
 
 
 def table_of(sweep: SavedSweep) -> bytes:
-    """A row for each run and metric. Without wall times, the same runs give the same bytes."""
+    """Return the contents of `sweep.csv`, with one row per run and metric.
+
+    Wall times are omitted, so the same runs always give the same bytes.
+    """
     paths = [path for path, _ in sweep.plan.axes]
 
     def rows() -> Iterator[tuple[object, ...]]:

@@ -1,4 +1,8 @@
-"""One run of a sweep as a value, which any process with the same version can carry out."""
+"""Describes one run of a sweep as a self-contained value, called a trial, and executes it.
+
+Any process with the same version of meshd can execute a trial, without access to the original
+files.
+"""
 
 from __future__ import annotations
 
@@ -29,27 +33,32 @@ from sim.scenario.schema import Scenario
 from sim.scenario.topology import roster_of
 
 TRIALS_MAX = 100_000
+"""Maximum number of runs in one sweep."""
 
 Axis = tuple[str, tuple[str, ...]]
-"""A path into the scenario, and the values it takes."""
+"""One dimension of a sweep: a dotted scenario key, such as `link.loss`, and its values."""
 
 
 class Trial(msgspec.Struct, frozen=True):
-    """A run to do. `files` are the contents of the scenario's script and catalogue."""
+    """One run of a sweep that is yet to be executed: a scenario, overrides, driver and seed."""
 
     document: ScenarioFile
     changes: tuple[Override, ...]
     driver: DriverName
     seed: int
     files: dict[str, bytes]
+    """Contents of the scenario's script and satellite catalogue, keyed by their paths in it."""
 
     @property
     def folder(self) -> PurePath:
-        """The run's folder within that of the sweep."""
+        """The path of this run's folder, relative to the sweep's folder."""
         return PurePath(slug_of(self.changes) or AS_WRITTEN, f"seed-{self.seed}")
 
     def is_done(self, path: Path, record: RunRecord) -> bool:
-        """Whether the record in a folder is of this run: scenario, files, seed, driver, version."""
+        """Return whether the run saved at `path` is a run of this trial.
+
+        The scenario, input files, seed, driver and meshd version must all match.
+        """
         ours = (self.seed, self.driver, installed_version())
         if ours != (record.seed, record.driver, record.versions.get("meshd")):
             return False
@@ -57,7 +66,11 @@ class Trial(msgspec.Struct, frozen=True):
 
 
 def is_run_of(scenario: Scenario, record: RunRecord) -> bool:
-    """Whether a run had this scenario. Release 0.1.0 wrote out the roster that it took."""
+    """Return whether a saved run used this scenario.
+
+    The default roster and any random epoch are resolved on both sides first, because release 0.1.0
+    saved the roster that it had chosen.
+    """
 
     def plain(each: Scenario) -> Scenario:
         node = replace(each.node, roster=roster_of(each, record.nodes))
@@ -67,7 +80,11 @@ def is_run_of(scenario: Scenario, record: RunRecord) -> bool:
 
 
 class TrialResult(msgspec.Struct, frozen=True):
-    """The outcome of a trial, the code and message of its error, or both if its script failed."""
+    """The result of executing a trial: its outcome, or an error code and message.
+
+    If the scenario's script failed, both are present, and the outcome covers the run up to that
+    point.
+    """
 
     outcome: Outcome | None = None
     chart: MapData | None = None
@@ -76,6 +93,7 @@ class TrialResult(msgspec.Struct, frozen=True):
     message: str = ""
 
     def as_run(self, trial: Trial) -> FinishedRun | None:
+        """Return the result as a run that can be saved, or None if there is no outcome."""
         if self.outcome is None or self.chart is None:
             return None
         summarize = summarize_failed_run if self.code else summarize_run
@@ -88,7 +106,12 @@ class TrialResult(msgspec.Struct, frozen=True):
 def trials_of(
     document: ScenarioFile, axes: Sequence[Axis], driver: DriverName, seeds: Iterable[int]
 ) -> list[Trial]:
-    """Every combination of values under every seed. Raises ScenarioError."""
+    """Return a trial for every combination of swept values and every seed.
+
+    Raises:
+        ScenarioError: If a combination is invalid or unsupported by the driver, or there would be
+            more than `TRIALS_MAX` trials.
+    """
     choices = [[(path, value) for value in values] for path, values in axes]
     trials: list[Trial] = []
     seeds = tuple(dict.fromkeys(seeds))
@@ -96,7 +119,7 @@ def trials_of(
     for changes in itertools.product(*choices):
         changed = document.with_scenario(with_overrides(document.scenario, changes))
         scenario = changed.scenario
-        mode_of(scenario, document.folder, driver)  # refuses before any run does
+        mode_of(scenario, document.folder, driver)  # reject a bad setting before any run starts
         if len(trials) + len(seeds) > TRIALS_MAX:
             raise ScenarioError(f"a sweep has at most {TRIALS_MAX} runs")
         if (names := (scenario.script, scenario.catalog)) not in contents:
@@ -108,7 +131,7 @@ def trials_of(
 
 
 def run_trial(trial: Trial) -> TrialResult:
-    """Carry out a trial. Whatever it raises is its result: the other trials go on."""
+    """Execute a trial. An exception is returned as its result, so that other trials continue."""
     began = time.perf_counter()
     scenario = trial.document.scenario
     try:
@@ -128,17 +151,20 @@ def run_trial(trial: Trial) -> TrialResult:
         return TrialResult(code=error.code, message=error.message)
     except Violation as violation:
         return TrialResult(code="invariant-broken", message=str(violation))
-    except Exception as error:  # noqa: BLE001 - an error of the program, or no memory
+    except Exception as error:  # noqa: BLE001 - a bug, or out of memory
         return TrialResult(code="crashed", message=f"{type(error).__name__}: {error}")
     return TrialResult(outcome, chart, wall_seconds, code, message)
 
 
 @contextmanager
 def _unpacked(trial: Trial) -> Iterator[ScenarioFile]:
-    """The scenario with its files as they were when the sweep began, in a folder of their own."""
+    """Yield the trial's scenario, with its input files written to a temporary folder.
+
+    The files have the contents that they had when the sweep started.
+    """
     document = trial.document
     scenario = trial.document.scenario
-    text = document.text or "\n"  # lines are not looked up in a file that may not be here
+    text = document.text or "\n"  # if empty, errors would read a file that may not exist here
     if not trial.files:
         yield ScenarioFile(document.path, text, scenario)
         return

@@ -1,6 +1,6 @@
-"""Carries out trials in local processes, or on a Dask cluster, and saves their runs.
+"""Executes a sweep's trials in local processes or on a Dask cluster, and saves their runs.
 
-A local worker saves its own runs, so that none is lost with the process that started it.
+Each local worker saves its own runs, so a finished run survives the death of the parent process.
 """
 
 from __future__ import annotations
@@ -33,25 +33,35 @@ from sim.sweep.signals import heeded_signals, undisturbed
 from sim.sweep.trial import Trial, TrialResult, run_trial
 
 CONNECT_S = 10.0
+"""Timeout for connecting to a Dask scheduler, and for closing that connection."""
 
 GRACE_S = 1.0
-"""A worker that is told to end has so long for its run; one that saves it has as long as it needs.
+"""Time that a worker gets to finish its run after a termination signal.
+
+A worker that is already saving a run is allowed to finish saving.
 """
 
 END_S = 20.0
-"""Then it is killed: Slurm waits 30 s before it does the same."""
+"""Time that the pool waits for its workers to exit before it kills them.
+
+It is shorter than the 30 s after which Slurm kills a job.
+"""
 
 _ALLOTTED = ("SLURM_CPUS_PER_TASK", "NCPUS", "NSLOTS", "LSB_DJOB_NUMPROC")
-"""The cores of a job under Slurm, PBS, Grid Engine and LSF, which may not confine it to them."""
+"""Environment variables in which Slurm, PBS, Grid Engine and LSF give a job's core count.
+
+These systems do not always confine a job to its cores, so CPU affinity alone is not enough.
+"""
 
 _THREADS = ("OPENBLAS_NUM_THREADS", "OMP_NUM_THREADS", "MKL_NUM_THREADS")
+"""Environment variables that limit the threads of NumPy's linear algebra libraries."""
 
 _BUSY = "busy"
-"""Another process is at this trial."""
+"""Code that a worker returns when another process is already executing its trial."""
 
 
 class TrialEnd(NamedTuple):
-    """How a trial has ended; without a code its run is in its place."""
+    """A trial that has ended. An empty `code` means that it succeeded and its run is saved."""
 
     trial: Trial
     code: str = ""
@@ -59,24 +69,30 @@ class TrialEnd(NamedTuple):
 
 
 class Workers(Protocol):
-    """Processes that carry out trials."""
+    """The interface of a backend that executes trials, such as local processes or Dask."""
 
     def run(self, trials: Sequence[Trial], folder: Path) -> Generator[TrialEnd, None, None]:
-        """Each trial as it ends, saved in a sweep's folder. Closing the generator ends all others.
+        """Execute the trials, save their runs in `folder`, and yield each trial as it ends.
 
-        Raises InputError "folder-unwritable".
+        Closing the generator cancels the remaining trials.
+
+        Raises:
+            InputError: "folder-unwritable" if a run cannot be saved.
         """
         ...
 
 
 def default_jobs() -> int:
-    """One for each core that this process may use, and that a batch system has given it."""
+    """Return the default number of workers: one per usable core, within any batch allocation."""
     given = (os.environ.get(name, "") for name in _ALLOTTED)
     return min([usable_cores(), *(int(text) for text in given if text.isdecimal() and int(text))])
 
 
 def _save(folder: Path, trial: Trial, result: TrialResult) -> tuple[str, str]:
-    """The code and message of a trial's end. The run of a script that failed is set aside."""
+    """Save a trial's run, and return its error code and message, both empty on success.
+
+    The partial run of a failed script is saved in `.set-aside`, where it does not count.
+    """
     with undisturbed():
         run = result.as_run(trial)
         if run is None:
@@ -93,7 +109,7 @@ def _save(folder: Path, trial: Trial, result: TrialResult) -> tuple[str, str]:
 
 
 def _checked(end: TrialEnd) -> TrialEnd:
-    """No more runs are begun where they cannot be saved."""
+    """Return `end`, or raise "folder-unwritable" to stop a sweep that cannot save its runs."""
     if end.code == "folder-unwritable":
         raise InputError(end.code, end.message)
     return end
@@ -103,32 +119,38 @@ def _checked(end: TrialEnd) -> TrialEnd:
 
 
 class _Task(NamedTuple):
+    """A trial queued for a local worker, with its retry state."""
+
     trial: Trial
     waits: bool = False
-    """For another process that is at the same trial."""
+    """Whether to wait if another process is executing the same trial, instead of returning."""
     is_second_try: bool = False
+    """Whether a worker has already died while executing this trial."""
 
 
 class LocalWorkers:
-    """Up to `jobs` processes on this machine.
+    """Executes trials in up to `jobs` worker processes on this machine.
 
-    One that dies is replaced. Its trial is tried once more at the end and alone, as the cause may
-    be the memory that all of them took together.
+    A worker that dies is replaced. Its trial is retried once, alone and after all others, because
+    the workers together may have run out of memory.
     """
 
     def __init__(self, jobs: int) -> None:
         self._jobs = jobs
 
     def run(self, trials: Sequence[Trial], folder: Path) -> Generator[TrialEnd, None, None]:
-        again: deque[_Task] = deque()
-        yield from _run_tasks(deque(map(_Task, trials)), folder, self._jobs, again)
-        yield from _run_tasks(again, folder, 1, again)
+        retries: deque[_Task] = deque()
+        yield from _run_tasks(deque(map(_Task, trials)), folder, self._jobs, retries)
+        yield from _run_tasks(retries, folder, 1, retries)
 
 
 def _run_tasks(
-    tasks: deque[_Task], folder: Path, jobs: int, again: deque[_Task]
+    tasks: deque[_Task], folder: Path, jobs: int, retries: deque[_Task]
 ) -> Iterator[TrialEnd]:
-    """Tasks whose workers die for the first time go to `again`."""
+    """Run the tasks in up to `jobs` workers, and yield each trial as it ends.
+
+    A task whose worker dies for the first time is appended to `retries` instead.
+    """
     with _Pool(folder, jobs) as pool:
         while tasks or pool.busy:
             while tasks and pool.give(tasks[0]):
@@ -137,13 +159,16 @@ def _run_tasks(
                 if code == _BUSY:
                     tasks.append(task._replace(waits=True))
                 elif code == "worker-died" and not task.is_second_try:
-                    again.append(task._replace(waits=True, is_second_try=True))
+                    retries.append(task._replace(waits=True, is_second_try=True))
                 else:
                     yield _checked(TrialEnd(task.trial, code, message))
 
 
 class _Pool:
-    """Workers, each with a pipe and one task at most. They end with the block."""
+    """A pool of worker processes, each with its own pipe and at most one task at a time.
+
+    Leaving the `with` block shuts the workers down.
+    """
 
     def __init__(self, folder: Path, jobs: int) -> None:
         self._folder = folder
@@ -163,20 +188,23 @@ class _Pool:
                 with suppress(OSError):
                     pipe.send(None)
             for pipe, process in self._processes.items():
-                with pipe, suppress(EOFError, OSError):  # its end, also without a fork server
+                with (
+                    pipe,
+                    suppress(EOFError, OSError),
+                ):  # EOF shows exit, even if the fork server died
                     while pipe.poll(max(0.0, deadline - time.monotonic())):
                         pipe.recv()
                     process.kill()
                 process.join()
 
     def give(self, task: _Task) -> bool:
-        """False while no worker is free, and no other can be had."""
+        """Send a task to an idle or new worker. Return False if no worker is available."""
         pipe = next((pipe for pipe in self._processes if pipe not in self.busy), None)
         if pipe is None and len(self._processes) < self._jobs:
             pipe = self._start()
         if pipe is not None:
             self.busy[pipe] = task
-            with suppress(OSError):  # it has died: `collect` finds that
+            with suppress(OSError):  # if the worker has died, `collect` notices
                 pipe.send(task)
         return pipe is not None
 
@@ -191,36 +219,40 @@ class _Pool:
         except OSError as error:
             if not self._processes:
                 raise InputError("usage", f"no worker can be started: {error.strerror}") from None
-            self._jobs = len(self._processes)  # a limit of processes or files
+            self._jobs = len(self._processes)  # the limit on processes or open files is reached
             return None
         return ours
 
     def collect(self) -> Iterator[tuple[_Task, str, str]]:
-        """Waits for the next tasks that end; each with its code and message."""
+        """Wait until at least one task ends, and yield each with its error code and message."""
         ready = wait(list(self.busy))
         for pipe in [pipe for pipe in self.busy if pipe in ready]:
             try:
                 code, message = pipe.recv()
             except (EOFError, OSError):
                 code = "worker-died"
-                message = self._bury(pipe)
+                message = self._reap(pipe)
             yield self.busy.pop(pipe), code, message
 
-    def _bury(self, pipe: Connection) -> str:
+    def _reap(self, pipe: Connection) -> str:
+        """Remove a dead worker from the pool, and return the message for a task that
+        failed twice.
+        """
         process = self._processes.pop(pipe)
         pipe.close()
         process.join()
         status = process.exitcode or 0
         if status >= 0:
-            return f"its process ended twice, with status {status}"
+            return f"its worker died on both attempts, with exit status {status}"
         hint = "; it may need more memory" if status == -signal.SIGKILL else ""
-        return f"its process was ended twice, by {signal.Signals(-status).name}{hint}"
+        return f"its worker died on both attempts, killed by {signal.Signals(-status).name}{hint}"
 
 
 def _context() -> ForkServerContext | SpawnContext:
-    """Workers are forked from one process that has imported this module and done nothing else.
+    """Return the multiprocessing context for workers: a fork server if possible, else spawn.
 
-    That needs a socket in TMPDIR. Where it cannot be made, each worker is a new interpreter.
+    The fork server has imported this module and done nothing else. It needs a Unix socket in
+    TMPDIR. If that cannot be created, each worker starts a new interpreter.
     """
     try:
         with tempfile.TemporaryDirectory() as folder, socket.socket(socket.AF_UNIX) as probe:
@@ -234,12 +266,14 @@ def _context() -> ForkServerContext | SpawnContext:
 
 @contextmanager
 def _as_inherited() -> Iterator[None]:
-    """What new processes start with: one thread for NumPy, not one for each core of a large node;
-    and Ctrl-C held back, as it reaches all processes of a terminal and the first one handles it.
+    """Temporarily set the environment and signal mask that new workers should inherit.
+
+    NumPy is limited to one thread per worker instead of one per core. SIGINT is blocked, because
+    Ctrl-C reaches every process of the terminal and only the parent should handle it.
     """
     added = [name for name in _THREADS if name not in os.environ]
     os.environ.update(dict.fromkeys(added, "1"))
-    resource_tracker.ensure_running()  # it would unblock signals as it starts
+    resource_tracker.ensure_running()  # starting it later would unblock signals
     before = signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGINT})
     try:
         with undisturbed():
@@ -251,7 +285,7 @@ def _as_inherited() -> Iterator[None]:
 
 
 def _work(pipe: Connection, folder: Path) -> None:
-    """The life of a worker: task after task, until it is told to end."""
+    """Run a worker's main loop: execute tasks from the pipe until told to stop or signalled."""
     is_ending = False
 
     def on_end(number: int, frame: object) -> None:
@@ -271,6 +305,7 @@ def _work(pipe: Connection, folder: Path) -> None:
 
 
 def _end_with_parent() -> None:
+    """Wait for the parent process to exit, and then send SIGTERM to this worker."""
     parent = multiprocessing.parent_process()
     assert parent is not None
     parent.join()
@@ -278,6 +313,7 @@ def _end_with_parent() -> None:
 
 
 def _carry_out(task: _Task, folder: Path) -> tuple[str, str]:
+    """Lock, execute and save a trial unless it is finished; return its error code and message."""
     trial = task.trial
     with locked(folder, str(trial.folder), wait=task.waits) as is_ours:
         if not is_ours:
@@ -287,7 +323,7 @@ def _carry_out(task: _Task, folder: Path) -> tuple[str, str]:
 
 @contextmanager
 def fresh_processes(jobs: int) -> Iterator[ProcessPoolExecutor]:
-    """A pool of processes. They are terminated if the block ends with an error."""
+    """Yield a pool of new worker processes, which are terminated if the block raises."""
     before = multiprocessing.active_children()
     pool = ProcessPoolExecutor(jobs, _context(), _ignore_interrupts)
     completed = False
@@ -304,7 +340,7 @@ def fresh_processes(jobs: int) -> Iterator[ProcessPoolExecutor]:
 
 
 def _ignore_interrupts() -> None:
-    """Ctrl-C reaches every process of a terminal, and the parent handles it."""
+    """Ignore SIGINT in a worker: Ctrl-C reaches the whole process group, and the parent acts."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
 
 
@@ -312,18 +348,22 @@ def _ignore_interrupts() -> None:
 
 
 class DaskWorkers:
-    """The workers of a cluster whose scheduler listens at an address (`tcp://10.0.0.7:8786`).
+    """Executes trials on a Dask cluster, given its scheduler's address (`tcp://10.0.0.7:8786`).
 
-    A trial carries its scenario, script and catalogue, so workers need only the same version of
-    meshd, and no common file system.
+    A trial carries its scenario, script and catalogue, so the workers need the same version of
+    meshd but no shared file system.
     """
 
     def __init__(self, address: str) -> None:
         self._address = address
 
     def run(self, trials: Sequence[Trial], folder: Path) -> Generator[TrialEnd, None, None]:
-        """Also raises InputError "dask-missing", "dask-unreachable", "dask-no-workers", or
-        "dask-version"."""
+        """Execute the trials on the cluster, save their runs locally, and yield each as it ends.
+
+        Raises:
+            InputError: "dask-missing", "dask-unreachable", "dask-no-workers", "dask-version" or
+                "folder-unwritable".
+        """
         try:
             distributed: Any = import_module("distributed")
         except ImportError:
@@ -352,7 +392,10 @@ class DaskWorkers:
 
 
 def _result_of(future: Any) -> TrialResult:
-    """Raises CancelledError or OSError without a scheduler."""
+    """Return the trial result of a finished Dask future, or "worker-died" if the future failed.
+
+    Raises `CancelledError` or `OSError` if the connection to the scheduler is lost.
+    """
     if future.status == "error":  # Dask has tried it on several workers, and all have died
         error = future.exception()
         return TrialResult(code="worker-died", message=f"{type(error).__name__}: {error}")

@@ -1,4 +1,4 @@
-"""On a cluster no result is lost, and whatever lies finished in a folder counts."""
+"""Tests that sweeps and runs lose no results on a cluster, and count every finished run."""
 
 from __future__ import annotations
 
@@ -23,6 +23,8 @@ from sim.sweep.runner import run_sweep, sum_up
 from sim.sweep.workers import LocalWorkers, default_jobs
 
 ROOT = Path(__file__).parents[3]
+"""The root of the repository, which subprocesses need on their PYTHONPATH."""
+
 PAIR = """
 name = "pair"
 question = "?"
@@ -33,12 +35,17 @@ duration = "4s"
 cables = [{between = ["a", "b"]}]
 packets = [{count = 5, at = "2s", pairs = [["a", "b"]]}]
 """
+"""A minimal scenario that sends five packets between two nodes."""
+
 cli = CliRunner()
 
 
 @pytest.fixture(autouse=True)
 def _scenario(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the page of a sweep, which takes seconds: test_sweep.py reads that."""
+    """Write `pair.toml` into a temporary working directory, and stub out the sweep report.
+
+    The report takes seconds to draw, and `test_sweep.py` covers it.
+    """
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr("sim.sweep.report.sweep_report_of", lambda sweep: "page")
     Path("pair.toml").write_text(PAIR)
@@ -78,7 +85,7 @@ def test_folders_that_are_copied_together_are_one_sweep() -> None:
     cut.write_bytes(cut.read_bytes()[:50])
     merged = cli.invoke(app, ["plot", "r"])
     assert runs_in_table() == [("0",), ("1",), ("2",)]
-    assert "left out, as damaged: from-there/as-written/seed-1" in merged.stderr
+    assert "ignored runs that are damaged: from-there/as-written/seed-1" in merged.stderr
     assert "all seeds have the same sky, pairs and faults" in merged.stderr
     assert "3 of 3 were run before" in sweep("0..2").stderr
 
@@ -119,7 +126,7 @@ def test_the_mode_is_in_the_result_and_in_the_digest() -> None:
 
 
 def test_a_worker_that_is_killed_costs_no_other_run() -> None:
-    """Seed 1 is killed once, as by the memory of all; seed 2 always."""
+    """Seed 1 is killed once, as if the workers together ran out of memory; seed 2 every time."""
     once = f"pathlib.Path({str(Path('once').absolute())!r})"
     with_script(
         f"if mesh.seed == 2 or (mesh.seed == 1 and not {once}.exists()):\n"
@@ -127,12 +134,15 @@ def test_a_worker_that_is_killed_costs_no_other_run() -> None:
     )
     result = sweep("0..4", "--jobs", "1", code=1)
     assert runs_in_table() == [("0",), ("1",), ("3",), ("4",)]
-    assert "seed 2 failed: worker-died: its process was ended twice, by SIGKILL" in result.stderr
+    assert (
+        "seed 2 failed: worker-died: its worker died on both attempts, killed by SIGKILL"
+        in result.stderr
+    )
 
 
 @pytest.mark.long
 def test_sweeps_side_by_side_share_the_work_and_sigterm_loses_none(tmp_path: Path) -> None:
-    """Also with a TMPDIR too long for a socket."""
+    """The first sweep also has a TMPDIR too long for a Unix socket, so it spawns its workers."""
     log = str(tmp_path / "ended")
     with_script(f"await mesh.run_until(4); open({log!r}, 'a').write(f'{{mesh.seed}} ')")
     (long := tmp_path / ("t" * 100)).mkdir()

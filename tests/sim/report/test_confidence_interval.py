@@ -1,4 +1,4 @@
-"""Medians and their intervals, against cases counted by hand."""
+"""Tests bootstrap medians and confidence intervals against cases that can be enumerated."""
 
 from __future__ import annotations
 
@@ -11,24 +11,29 @@ from sim.sweep.bootstrap import ConfidenceInterval, difference_interval, median_
 from sim.sweep.comparison import verdict_of
 
 VALUES = st.floats(-1e6, 1e6, allow_nan=False)
+"""Hypothesis strategy for finite metric values."""
 
 
 def test_two_pairs_as_counted_by_hand():
-    """Differences 0 and 10. Of the four resamples one is (0, 0), two have the median 5, one is
-    (10, 10): a quarter of the medians is 0 and a quarter is 10, so 2.5 % lies at 0, 97.5 % at 10.
+    """The paired differences are 0 and 10, so there are four possible resamples.
+
+    Their medians are 0, 5, 5 and 10. The 2.5th percentile is therefore 0, and the 97.5th is 10.
     """
     difference, paired = difference_interval({1: 3.0, 2: 4.0}, {1: 3.0, 2: 14.0})
     assert (difference, paired) == (ConfidenceInterval(2, 5.0, 0.0, 10.0), True)
 
 
 def test_three_values_as_counted_by_hand():
-    """Of 27 resamples of (1, 2, 9) seven have the median 1 (26 %), seven 9, thirteen 2."""
+    """The 27 resamples of (1, 2, 9) have the median 1 seven times (26 %), 9 seven times, else 2."""
     assert median_interval([9.0, 1.0, 2.0]) == ConfidenceInterval(3, 2.0, 1.0, 9.0)
 
 
 def test_one_in_ten_that_differs_is_not_within_the_interval():
-    """Nine zeros and a ten: the median is not 0 when 5 or more of 10 draws are the ten, with
-    probability sum of C(10, k) 0.1^k 0.9^(10-k) for k >= 5, 0.16 %: far within the tail."""
+    """A single outlier among ten values does not widen the interval.
+
+    A resample's median is nonzero only if at least 5 of its 10 values are the outlier. That has the
+    probability sum(C(10, k) 0.1^k 0.9^(10-k) for k >= 5) = 0.16 %, well below 2.5 %.
+    """
     assert median_interval([0.0] * 9 + [10.0]) == ConfidenceInterval(10, 0.0, 0.0, 0.0)
 
 
@@ -54,7 +59,8 @@ def test_what_was_not_measured_is_left_out():
 
 def test_verdicts_are_plain_words():
     def verdict(ours: list[float], theirs: list[float]) -> str:
-        a, b = dict(enumerate(ours)), dict(enumerate(theirs))
+        a = dict(enumerate(ours))
+        b = dict(enumerate(theirs))
         return verdict_of(difference_interval(a, b)[0], a, b)
 
     assert verdict([1, 2], [1, 2]) == "same"

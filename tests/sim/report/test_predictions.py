@@ -1,7 +1,8 @@
-"""Predictions against an independent computation, and what arrives against predictions.
+"""Checks predicted arrival times against an independent computation and against simulation.
 
-SGP4 is called directly on the element sets, stations are placed by formulas written down here, and
-light goes straight. Transmission is counted from the frames of the run's own trace.
+The reference calls SGP4 directly on the element sets, positions the stations with formulas written
+out here, and lets light travel in straight lines. Transmission time is computed from the frames in
+the run's own trace.
 """
 
 from __future__ import annotations
@@ -26,14 +27,29 @@ from sim.report.run_folder import SavedRun, read_run
 from sim.report.trace_file import TRACE_FILE, read_trace
 
 HERE = Path(__file__).resolve()
+"""The path of this file."""
+
 CATALOG = HERE.parents[3] / "sim/experiments/oneweb-2025-09-23.tle"
+"""The OneWeb element sets that the scenario `real-catalog` uses."""
+
 LIGHT_KM_S = 299_792.458
-EARTH_KM, FLATTENING = 6378.137, 1 / 298.257223563
-LASER_BPS, GROUND_BPS = 100e9, 10e9
+"""Speed of light in vacuum."""
+
+EARTH_KM = 6378.137
+"""Equatorial radius of the WGS-84 ellipsoid."""
+
+FLATTENING = 1 / 298.257223563
+"""Flattening of the WGS-84 ellipsoid."""
+
+LASER_BPS = 100e9
+"""Default data rate of an inter-satellite link."""
+
+GROUND_BPS = 10e9
+"""Default data rate of a ground link."""
 
 
 def run(folder: Path, *arguments: str) -> SavedRun:
-    """What a run leaves, but for its page, which takes a fifth of the time to draw."""
+    """Run a scenario in the mode `full` and read it back, skipping the slow HTML report."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(run_report, "report_of", lambda saved: "")
         result = CliRunner().invoke(
@@ -45,22 +61,23 @@ def run(folder: Path, *arguments: str) -> SavedRun:
 
 @pytest.fixture(scope="module")
 def real(tmp_path_factory: pytest.TempPathFactory) -> SavedRun:
-    """326 satellites as they flew, and 200 packets."""
+    """A run that sends 200 packets over 326 satellites in their real orbits."""
     return run(tmp_path_factory.mktemp("real") / "run", "real-catalog")
 
 
 @pytest.fixture(scope="module")
 def shell(tmp_path_factory: pytest.TempPathFactory) -> SavedRun:
-    """All 1,684 nodes of shell-1, for fewer packets."""
+    """A run of `shell-1` with all its 1,684 nodes, but fewer packets."""
     arguments = ("--set", "packets.0.count=400", "--set", "expect.packets_sent=400")
     arguments = (*arguments, "--set", "expect.packets_delivered=400", "--set", "duration=10s")
     return run(tmp_path_factory.mktemp("shell") / "run", "shell-1", *arguments)
 
 
 def teme_of_city(name: str, at: Instant) -> tuple[float, float, float]:
-    """A station on the WGS-84 ellipsoid, turned by GMST (IAU 1982, Vallado 3-45)."""
+    """Return a city's TEME position in km: WGS-84, rotated by GMST (IAU 1982, Vallado 3-45)."""
     city = find_city(name)
-    latitude, longitude = math.radians(city.latitude_deg), math.radians(city.longitude_deg)
+    latitude = math.radians(city.latitude_deg)
+    longitude = math.radians(city.longitude_deg)
     e2 = FLATTENING * (2 - FLATTENING)
     n = EARTH_KM / math.sqrt(1 - e2 * math.sin(latitude) ** 2)
     days, rest = divmod(at, 86_400 * SECOND)
@@ -86,7 +103,8 @@ def teme_of_satellite(satellite: Satrec, at: Instant) -> tuple[float, float, flo
 
 
 def test_predictions_are_straight_light_between_sgp4_positions(real: SavedRun):
-    flying, checked = satellites(), 0
+    flying = satellites()
+    checked = 0
     for packet in real.outcome.packets[::7]:
         assert packet.predicted_at is not None
         at = float(packet.sent_at)
@@ -104,7 +122,7 @@ def test_predictions_are_straight_light_between_sgp4_positions(real: SavedRun):
 
 
 def hops_of(saved: SavedRun) -> dict[str, dict[tuple[str, str], int]]:
-    """For each packet, the bytes of the first frame that carried it over each hop of its way."""
+    """Return, for each packet and hop, the size in bytes of the first frame that carried it."""
     names = saved.outcome.nodes
     sizes: dict[str, dict[str, int]] = defaultdict(dict)
     for entry in read_trace(saved.path / TRACE_FILE):
@@ -134,7 +152,8 @@ def test_what_is_beyond_a_prediction_is_told_in_its_parts(
     which: str, request: pytest.FixtureRequest
 ):
     saved: SavedRun = request.getfixturevalue(which)
-    hops, grounds = hops_of(saved), set(saved.record.asked.stations)
+    hops = hops_of(saved)
+    grounds = set(saved.record.asked.stations)
     for packet in filter(on_an_open_path, saved.outcome.packets):
         assert packet.sending_ns is not None and packet.waited_ns is not None
         sent_ns = transmission_ns(saved.outcome, hops[packet.packet], grounds)
@@ -151,7 +170,8 @@ def test_packets_arrive_when_predicted_plus_their_transmission(
     which: str, request: pytest.FixtureRequest
 ):
     saved: SavedRun = request.getfixturevalue(which)
-    hops, grounds = hops_of(saved), set(saved.record.asked.stations)
+    hops = hops_of(saved)
+    grounds = set(saved.record.asked.stations)
     packets = saved.outcome.packets
     smooth = [packet for packet in packets if on_an_open_path(packet)]
     assert len(smooth) >= 0.9 * len(packets)
@@ -161,5 +181,5 @@ def test_packets_arrive_when_predicted_plus_their_transmission(
         rest = packet.excess_ns - transmission_ns(saved.outcome, hops[packet.packet], grounds)
         assert rest > -MICROSECOND, packet  # nothing is early
         within += rest < MICROSECOND
-    # The others shared a link with another frame at that instant: queueing.
+    # The remaining packets were queued behind another frame on some link.
     assert within >= 0.95 * len(smooth)

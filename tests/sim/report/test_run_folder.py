@@ -1,4 +1,4 @@
-"""A run leaves a folder: figures, tables and a page, each saying the same as the outcome."""
+"""Tests that the metrics, tables and report in a run's folder all agree with its outcome."""
 
 from __future__ import annotations
 
@@ -58,6 +58,8 @@ nodes = "holder"
 packets_delivered = 20
 known_s_max = 0.5
 """
+"""A short Iridium scenario with packets, a job, a fault, and one expectation that fails."""
+
 cli = CliRunner()
 
 
@@ -84,7 +86,7 @@ def folder(run: FinishedRun, tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 class Page(HTMLParser):
-    """What a page holds: ids, references to elsewhere, text, and whether its tags match."""
+    """A parsed HTML page with its ids, references and text. Parsing asserts that tags match."""
 
     VOID = ("meta", "link", "img", "br", "path", "use", "rect", "image", "line", "circle")
 
@@ -145,7 +147,7 @@ def test_the_page_shows_every_figure_and_says_what_was_asked(run: FinishedRun, f
     assert set(names) <= set(page.ids)
     assert page.tags.count("svg") == len(names)
     assert "Do packets <b>arrive</b> & a job's shards?" in page.text
-    assert "b" not in page.tags  # what a scenario says is text, never HTML
+    assert "b" not in page.tags  # text from a scenario is escaped
     assert "Not as expected" in page.text and "✓ met" in page.text and "✗ not met" in page.text
     assert "2026-01-01 12:00:10" in page.text
     assert f"--seed {run.outcome.seed}" in page.text
@@ -210,7 +212,7 @@ def test_the_same_run_is_replaced_and_anything_else_is_refused(run: FinishedRun,
     (tmp_path / "mine/thesis.tex").write_text("years of work")
     with pytest.raises(InputError, match="holds something else"):
         write_run(tmp_path / "mine", run)
-    assert sorted(p.name for p in tmp_path.iterdir()) == ["mine", "place"]  # no half of anything
+    assert sorted(p.name for p in tmp_path.iterdir()) == ["mine", "place"]  # no drafts remain
 
 
 def test_a_damaged_folder_is_refused_with_what_to_do(run: FinishedRun, tmp_path: Path):
@@ -336,7 +338,7 @@ def test_run_takes_a_word_of_the_scenario_otherwise(small: Path):
     assert (result.exit_code, result.stdout) == (2, "")
     assert "unknown key 'los'; did you mean loss?, at link.los" in result.stderr
     result = cli.invoke(app, ["run", str(small), "--set", "link.loss=0.1,0.2"])
-    assert "one run has one link.loss" in result.stderr
+    assert "a run takes one value for link.loss" in result.stderr
 
 
 def test_plot_draws_the_report_again_and_one_figure_alone(folder: Path, tmp_path: Path):
@@ -362,7 +364,7 @@ def test_drivers_stand_side_by_side_on_one_page(run: FinishedRun, tmp_path: Path
     path = write_driver_report(tmp_path / "all", run.document.scenario, results, [agreement], runs)
     page = path.read_text(encoding="utf-8")
     assert agreement.differences and escape(agreement.differences[0]) in page
-    assert "disagrees" in page and "Not so" in page
+    assert "disagrees" in page and "Expectations not met, or drivers disagree" in page
     assert 'href="../heap/report.html"' in page and 'href="../elsewhere/full/report.html"' in page
     assert page.count("<th>full</th>") == 3
 

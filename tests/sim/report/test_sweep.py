@@ -1,4 +1,4 @@
-"""A sweep can be stopped, resumed, and spread over machines, and says the same every time."""
+"""Tests that a sweep gives the same results when it is interrupted, resumed or distributed."""
 
 from __future__ import annotations
 
@@ -23,6 +23,8 @@ from sim.scenario.overrides import parse_override, with_overrides
 from sim.sweep.runner import parse_axes, parse_seeds
 
 ROOT = Path(__file__).parents[3]
+"""The root of the repository, which subprocesses need on their PYTHONPATH."""
+
 LINE = """
 name = "line"
 question = "What does loss cost?"
@@ -40,7 +42,11 @@ pairs = [["a", "c"]]
 [expect]
 packets_sent = 5
 """
+"""A scenario with three nodes in a line. Tests replace the placeholder DURATION."""
+
 LOSSES = ("--seeds", "0..3", "--set", "link.loss=0,0.1")
+"""Options for a sweep of eight runs: two loss rates with four seeds each."""
+
 cli = CliRunner()
 
 
@@ -111,7 +117,7 @@ def test_what_was_run_is_not_run_again_unless_the_scenario_is_another(line: Path
 
 @pytest.mark.long
 def test_an_interrupted_sweep_goes_on_to_the_same_table(tmp_path: Path):
-    """Six runs of some tenths of a second each; Ctrl-C when the second has ended."""
+    """The sweep has six runs of a few tenths of a second each, and gets Ctrl-C after the second."""
     line = tmp_path / "line.toml"
     line.write_text(LINE.replace("DURATION", "600s"), encoding="utf-8")
     options = ("--seeds", "0..2", "--set", "link.loss=0,0.1", "--jobs", "1")
@@ -128,7 +134,7 @@ def test_an_interrupted_sweep_goes_on_to_the_same_table(tmp_path: Path):
     assert "interrupted; finished runs are in stopped, and the same command continues" in end
     done = sorted(Path("stopped").glob("*/*/result.json"))
     assert 2 <= len(done) < 6
-    assert not list(Path("stopped").glob("**/.*"))  # nothing is half there
+    assert not list(Path("stopped").glob("**/.*"))  # no drafts remain
     before = {path: path.stat().st_mtime_ns for path in done}
     sweep(line, *options, "--out", "stopped")
     assert {path: path.stat().st_mtime_ns for path in done} == before
@@ -138,7 +144,7 @@ def test_an_interrupted_sweep_goes_on_to_the_same_table(tmp_path: Path):
 
 @pytest.fixture
 def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
-    """Two worker processes on loopback."""
+    """Start a Dask cluster with two worker processes on loopback, and yield its address."""
     distributed = pytest.importorskip("distributed")
     monkeypatch.setenv("PYTHONPATH", str(ROOT))
     with distributed.LocalCluster(
@@ -196,7 +202,7 @@ def test_a_foreign_folder_is_left_alone(line: Path, tmp_path: Path):
     assert "folder-in-use" in result.stderr
 
 
-# --- what is asked ------------------------------------------------------------------------------
+# --- parsing options ----------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""The trace file holds the bytes that were hashed, and is read back or refused."""
+"""Tests that a trace file holds exactly the hashed bytes, and that damage to it is detected."""
 
 from __future__ import annotations
 
@@ -30,12 +30,14 @@ count = 3
 at = "5s"
 pairs = [["a", "b"]]
 """
+"""A scenario in the mode `full` that sends three packets between two nodes."""
 
 
 @pytest.fixture(params=["heap", "full"])
 def run_folder(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
-    """The folder of a small run under this driver."""
-    path, folder = tmp_path / "two.toml", tmp_path / "out"
+    """Run a small scenario under the heap or full driver, and return its folder."""
+    path = tmp_path / "two.toml"
+    folder = tmp_path / "out"
     path.write_text(TWO, encoding="utf-8")
     arguments = ["run", str(path), "--driver", request.param, "--out", str(folder)]
     assert cli.invoke(app, arguments).exit_code == 0
