@@ -1,4 +1,4 @@
-"""A daemon: one node with its identity, store, links, workers and control socket."""
+"""The daemon, which runs one node with a real key, store, links, workers and control socket."""
 
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
 

@@ -1,6 +1,8 @@
-"""What every part of an assembled daemon may use: one frozen record in place of the daemon.
+"""The context object that a daemon passes to its handlers and background tasks.
 
-The links are no part of it: they are opened later, and clients may ask as soon as they are.
+Components receive this frozen record instead of the `Daemon` itself. The libp2p links are not part
+of it: they are opened after the context is built, and libp2p clients may send requests, which need
+the context, as soon as the links are open.
 """
 
 from __future__ import annotations
@@ -27,22 +29,32 @@ from protocols.record import Verifier
 from protocols.types import Duration, Instant, NodeId
 
 LightDelay: TypeAlias = Literal["none", "held", "carried"]
-"""Where frames get their light time: nowhere, at their receiver, or from what carries them."""
+"""How the light travel time of a link is applied to its frames.
+
+"none" adds no delay. With "held", the receiving daemon holds each frame back for the light time.
+With "carried", the transport itself delays the frames, as a simulated network does.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class DaemonContext:
-    """Made once. State that changes is read from the node's views, between its events."""
+    """References to the components of one daemon, created once at startup.
+
+    The context holds no changing state of its own. Handlers read such state from the node's views,
+    between two of its events.
+    """
 
     home: Path
     config: Config
     me: NodeId
+    """The id of this daemon's node."""
     site: str
-    """Of this node in the sky; "" for none."""
+    """The satellite or ground station that this node represents, or "" if it has none."""
     started_at: Instant
+    """The mission time at which the daemon started."""
     clock: MissionClock
     plan_source: PlanSource | None
-    """None for a node under no sky."""
+    """The inputs of the node's contact plans, or None if it has no constellation."""
     node: Node
     driver: Driver
     names: NodeNames
@@ -50,20 +62,34 @@ class DaemonContext:
     store: Store
     blobs: BlobStore
     recorder: Recorder | None
+    """The flight recorder, or None if the daemon runs without `--record`."""
     verifier: Verifier
     light_delay: LightDelay
     laboratory: Laboratory
     stop: Callable[[], None]
-    """Ends the daemon, once it has drained."""
+    """A callback that asks the daemon to drain and then shut down."""
 
     def check_store(self, size: int = 0) -> None:
-        """Before new work of so many bytes. Raises MeshError "disk-full" or "store-locked"."""
+        """Check that the store can accept new work of `size` bytes.
+
+        Raises:
+            MeshError: "disk-full" if there is too little disk space, or "store-locked" if another
+                program has locked the database.
+        """
         if blocked := self.driver.store_blocked:
             raise MeshError(blocked.code, blocked.message)
         check_space(self.home, size)
 
     def light_ns(self, peer: NodeId, *, inbound: bool = False) -> Duration | None:
-        """The light time of the contact that is open with a neighbour; None outside any."""
+        """Return the current one-way light time between this node and a neighbour.
+
+        Args:
+            peer: The neighbour.
+            inbound: Whether to use the direction from the neighbour to this node.
+
+        Returns:
+            The light time, or None if the contact plan has no open contact between the two.
+        """
         router = self.node.router
         now = self.clock.now()
         here = router.site(self.me)

@@ -1,7 +1,8 @@
-"""Puts one node together with everything it runs on, and takes it apart again.
+"""Startup and shutdown of a daemon: a node wired to its store, links, workers and API.
 
-`Daemon` is one node; `DaemonEnvironment` is what the daemons of a process share, and what a
-simulator replaces. The parts of a daemon know neither: they are given its `DaemonContext`.
+`Daemon` runs one node. `DaemonEnvironment` holds the resources that all daemons of a process share,
+and a simulator substitutes its own. Handlers and background tasks depend on neither class: they
+receive a `DaemonContext`.
 """
 
 from __future__ import annotations
@@ -77,13 +78,15 @@ if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
 MEGABYTE = 1 << 20
+"""Number of bytes in one unit of the `*_mb` settings (a mebibyte)."""
 
 
 @dataclass(slots=True)
 class DaemonEnvironment:
-    """What the daemons of one operating-system process share: clock, workers, plans, signatures.
+    """The clock, worker pool, contact plans and signature cache shared within a process.
 
-    The methods say what one daemon is given; sim/drivers/environment.py overrides them.
+    The methods are hooks that supply each daemon with its key, clock, transport and executor.
+    `sim/drivers/environment.py` overrides them to run real daemons in a simulation.
     """
 
     clock: MissionClock
@@ -91,35 +94,48 @@ class DaemonEnvironment:
     plans: ContactPlanner = field(default_factory=ContactPlanner)
     verifier: SignatureCache = field(default_factory=SignatureCache)
     standalone: bool = False
-    """Its one daemon follows the machine, which may sleep, move or be copied; a fleet does not."""
+    """Whether the process runs a single daemon, as `meshd up` does, rather than a fleet.
+
+    A standalone daemon watches for changes to its machine: sleep, clock steps, new network
+    addresses and a copy of its home running elsewhere.
+    """
     laboratory: Laboratory = field(default_factory=Laboratory, kw_only=True)
+    """The faults injected by hand into the daemons of this process."""
 
     def identity(self, daemon: Daemon) -> Identity:
-        """Its key, made at its first start."""
+        """Load the daemon's key from its home, creating the key on the first start."""
         return load_or_create(daemon.home / "identity.key")
 
     def node_clock(self, daemon: Daemon) -> ClockPort:
-        """What tells its node the time."""
+        """Return the clock from which the daemon's node reads mission time."""
         return self.clock
 
     def transport(self, daemon: Daemon) -> ITransport | None:
-        """What carries its connections; None for TCP."""
+        """Return the libp2p transport for the daemon's connections, or None to use TCP."""
         return None
 
     def light_delay_mode(self, daemon: Daemon) -> LightDelay:
-        """Where its frames get their light time."""
+        """Return how light travel time is applied to the frames that the daemon receives."""
         return "held" if daemon.config.emulate_light else "none"
 
     def light_seconds(self, daemon: Daemon, peer: NodeId) -> float:
-        """Real seconds that a frame from a node is held for, where it is; infinite behind a cut."""
+        """Return the real seconds for which a frame from `peer` is held to emulate light time.
+
+        The result is infinite if an injected fault has cut the link.
+        """
         if self.laboratory.is_cut(daemon.context.me, peer):
             return math.inf
         light_ns = daemon.context.light_ns(peer, inbound=True) or 0
         return light_ns / SECOND / self.clock.speed
 
     def executor(self, daemon: Daemon, post: Callable[[Event], None]) -> ExecutorPort:
-        """What runs its shards, and posts how they ended: worker processes, whose outputs are
-        changed where its configuration asks for upsets.
+        """Create the executor that runs the daemon's shards in worker processes.
+
+        If the daemon is configured with `--upsets`, the executor flips a bit in some outputs.
+
+        Args:
+            daemon: The daemon whose shards are run.
+            post: Delivers the executor's events, such as `ShardFinished`, to the node.
         """
         config = daemon.config
         injector = None
@@ -132,21 +148,28 @@ class DaemonEnvironment:
         )
 
     def seed(self, daemon: Daemon) -> str | int:
-        """What seeds the chance of one life of its node."""
+        """Return the seed of the node's random number generator, which differs at each start."""
         return f"{daemon.identity.node_id}/{daemon.started_at}"
 
     def plans_for(self, daemon: Daemon) -> AsyncGenerator[ContactPlan, None]:
-        """Its contact plans, each in time; none for a node under no sky."""
+        """Yield each of the daemon's contact plans when it is due to be loaded.
+
+        A daemon without a constellation gets no plans.
+        """
         return self.plans.ahead(daemon.plan_source, self.clock)
 
     @classmethod
     def for_config(cls, config: Config) -> DaemonEnvironment:
+        """Create an environment whose clock has the epoch and speed set in `config`."""
         epoch, anchor = parse_epoch(config.epoch) if config.epoch else (None, None)
         return cls(MissionClock(epoch, config.speed, anchor), WorkerPool())
 
 
 class Daemon:
-    """One node on real sockets, disk and workers. `run` lasts until `stop` or cancellation."""
+    """One node running on real sockets, a real disk and worker processes.
+
+    `run` starts the daemon and returns after `stop` is called, unless it is cancelled first.
+    """
 
     def __init__(
         self,
@@ -159,7 +182,7 @@ class Daemon:
         self.config = config
         self.shared = shared
         self.plan_source = plan_source or plan_source_of(config, both_rules=shared.standalone)
-        if self.plan_source is not None:  # what is given to one daemon is its own
+        if self.plan_source is not None:  # daemons that share a source must not share its updates
             self.plan_source = replace(self.plan_source, updates=PendingUpdates())
         self.site = config.site
         if self.plan_source is not None and config.site:
@@ -173,15 +196,21 @@ class Daemon:
 
     @property
     def addresses(self) -> tuple[str, ...]:
-        """Those that other nodes dial."""
+        """The multiaddrs that this daemon announces for other nodes to dial."""
         return self.context.listeners.announced
 
     def stop(self) -> None:
-        """Ask the daemon to end, once it has drained."""
+        """Ask the daemon to drain and shut down, without waiting for it."""
         self._stop.set()
 
     async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Live. Raises MeshError when the home, the key, the store or an address is unusable."""
+        """Run the daemon until it is stopped or cancelled.
+
+        `task_status` is signalled once the control socket accepts requests.
+
+        Raises:
+            MeshError: If the home, the key, the store or a listen address is unusable.
+        """
         raise_file_limit()
         with HomeLock(self.home):
             self._assemble()
@@ -194,7 +223,7 @@ class Daemon:
                     self.recorder.close()
 
     def _assemble(self) -> None:
-        """Everything but the links, none of it running yet."""
+        """Create every component except the links and the API, without starting any of them."""
         shared = self.shared
         config = self.config
         check_store_exists(self.home)
@@ -244,7 +273,12 @@ class Daemon:
         self.requests = ClientRequests(ClientsApi(self.context))
 
     def _node_config(self) -> NodeConfig:
-        """Raises MeshError where other nodes would not believe this one."""
+        """Build the node's configuration from the daemon's settings and trust files.
+
+        Raises:
+            MeshError: If the trust files are invalid, or other nodes would reject this node's
+                certificate.
+        """
         config = self.config
         me = self.identity.node_id
         clock = self.shared.clock
@@ -261,7 +295,7 @@ class Daemon:
                 config.accepts_remote_jobs,
                 spacecraft_named(config.craft),
             ),
-            # Software is as slow in mission time as that is fast: silence is judged in real time.
+            # A faster mission clock does not speed up the software, so heartbeats keep real time.
             beat_ns=round(HEARTBEAT_NS * max(1.0, clock.speed)),
             trust=trust,
             bootstrap=bootstrap_of(config),
@@ -272,7 +306,11 @@ class Daemon:
         )
 
     def _make_recorder(self, node_config: NodeConfig, seed: str | int) -> Recorder | None:
-        """The flight recorder, if one is wanted. Raises MeshError "unwritable-file"."""
+        """Create the flight recorder, or return None if `--record` is not set.
+
+        Raises:
+            MeshError: "unwritable-file" if the recording cannot be created.
+        """
         if not self.config.record:
             return None
         python = ".".join(map(str, sys.version_info[:3]))
@@ -291,6 +329,7 @@ class Daemon:
         return Recorder(path, Journal(header), self.config.record_max_mb * MEGABYTE)
 
     async def _live(self, task_status: TaskStatus[None]) -> None:
+        """Start all tasks and servers, wait for `stop`, then drain and leave the mesh."""
         async with trio.open_nursery() as nursery:
             await self._start_links(nursery)
             self.api = api = DaemonApi(self.context, self.links)
@@ -320,7 +359,8 @@ class Daemon:
             if self.config.api:
                 guarded = CapabilityGuard(api.shared_app(), partial(check_api_access, self.context))
                 await nursery.start(serve_tcp, guarded, self.config.api, "--api")
-            await nursery.start(serve_control_socket, app, self.home)  # last: it means "up"
+            # Start this last: clients take an answering control socket to mean "ready".
+            await nursery.start(serve_control_socket, app, self.home)
             async with trio.open_nursery() as watchers:
                 if self.shared.standalone:
                     watchers.start_soon(watch_clock, self.context)
@@ -328,11 +368,12 @@ class Daemon:
                 with self.shared.laboratory.joined(self.context.me, self.links):
                     task_status.started()
                     await self._stop.wait()
-                watchers.cancel_scope.cancel()  # a daemon that drains is not to start anew
+                watchers.cancel_scope.cancel()  # a clock step must not restart a draining daemon
             await api.shutdown.leave()
             nursery.cancel_scope.cancel()
 
     async def _start_links(self, nursery: trio.Nursery) -> None:
+        """Start listening on the ports of the previous run, or else on the configured ports."""
         if self.shared.standalone:
             await self.context.listeners.survey()
         first, *others = self.context.listeners.choices()
@@ -362,7 +403,10 @@ class Daemon:
     async def _load_plans(
         self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Keep the node's plan ahead of the clock."""
+        """Post each new contact plan to the node before the previous one expires.
+
+        `task_status` is signalled after the first plan, or at once if there is no constellation.
+        """
         async with aclosing(self.shared.plans_for(self)) as plans:
             async for plan in plans:
                 self.driver.post(PlanLoaded(plan))
@@ -372,6 +416,7 @@ class Daemon:
 
 
 def _new_instance(clock: MissionClock) -> Instance:
+    """Create the random id of this run, with the clock's settings unless it follows UTC."""
     if clock.follows_utc:
         return Instance(secrets.token_hex(8))
     return Instance(secrets.token_hex(8), clock.epoch, clock.anchor_real, clock.speed)

@@ -1,7 +1,9 @@
-"""The trio loop that carries one node: events in, effects out, commits in order.
+"""The trio event loop that feeds events to a node and performs the effects that it returns.
 
-A node is pure: it never waits. `Driver` does, and other tasks wait on it: for a notification
-(`subscribe`), for a command's effects (`submit`), or for what a view will show (`wait_until`).
+The node is a sans-I/O state machine and never blocks. `Driver` does all the waiting for it and
+commits its rows to the store in order. Other tasks use the driver to wait for a notification
+(`subscribe`), for a command to become durable (`submit`), or for a condition on the node's state
+(`wait_until`).
 """
 
 from __future__ import annotations
@@ -55,27 +57,36 @@ from protocols.types import Instant
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
-EVENTS_A_TURN = 64
-"""After so many events the loop lets others run."""
+EVENTS_PER_TURN = 64
+"""Maximum number of events that the driver handles before it yields to other tasks."""
 
 INBOX_FRAMES_MAX = 4_096
-INBOX_BYTES_MAX = 2 << 20
-"""Frames that may wait: beyond it no link is read (`Driver.wait_for_capacity`), so that its sender,
-in the end, has to wait too. Other events come at their own slow pace.
+"""Number of received frames in the driver's inbox at which links stop being read.
+
+This applies backpressure to the senders (see `Driver.wait_for_capacity`). Events other than frames
+arrive slowly and are not limited.
 """
+
+INBOX_BYTES_MAX = 2 << 20
+"""Total size of the received frames in the driver's inbox at which links stop being read."""
 
 RETRY_COMMIT_S = 0.5
-STORE_PATIENCE_S = 15.0
-"""How long a request waits for a store that is blocked."""
+"""Delay before a commit is retried when the disk is full or the store is locked."""
+
+STORE_TIMEOUT_S = 15.0
+"""Time for which a request waits for a blocked store before it fails with "not-stored"."""
 
 UNCOMMITTED_BYTES_MAX = 64 << 20
-EFFECT_BYTES = 256
-"""What may wait for the store, each effect with this much beside its row. Beyond it no link is
-read: neighbours find this node silent, and route around it.
+"""Total size of the effects waiting for a commit at which links stop being read.
+
+Neighbours then hear no replies from this node and route around it.
 """
 
+EFFECT_BYTES = 256
+"""Overhead counted for each effect that waits for a commit, on top of the size of its row."""
+
 NOTIFICATIONS_MAX = 1_024
-"""That wait for one reader."""
+"""Maximum number of notifications queued for one subscriber; further ones are dropped."""
 
 Reported: TypeAlias = (
     ReportJob
@@ -88,21 +99,27 @@ Reported: TypeAlias = (
     | ElementsReceived
     | BlobFailed
 )
-"""Effects that are for people and programs outside."""
+"""The effects that the driver passes on to subscribers, such as API clients and the log."""
 
 Observed: TypeAlias = LinkUp | LinkDown | PlanLoaded | BlobStored
-"""Events that they see too."""
+"""The node's input events that the driver also passes on to subscribers."""
 
 WorkStep: TypeAlias = ReportJob | RunShard | StopShard | ShardFinished
+"""An effect or event that marks the progress of a job or of a shard running on this node."""
 
 Notification: TypeAlias = Reported | Observed
+"""Any effect or event that a subscriber of the driver can receive."""
+
 _REPORTED = get_args(Reported)
+"""The classes of the `Reported` union, as a tuple for `isinstance`."""
+
 _OBSERVED = get_args(Observed)
+"""The classes of the `Observed` union, as a tuple for `isinstance`."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodePorts:
-    """Everything a node needs of the outside."""
+    """The I/O interfaces and callbacks through which a driver performs its node's effects."""
 
     clock: ClockPort
     links: LinkPort
@@ -110,61 +127,76 @@ class NodePorts:
     blobs: BlobPort
     executor: ExecutorPort
     on_elements: Callable[[ElementsReceived], None] = lambda received: None
-    """Called with orbital elements that gossip has brought."""
+    """A callback that receives orbital elements that have arrived by gossip."""
     on_work: Callable[[WorkStep], None] = lambda step: None
+    """A callback that receives every job report and every start and end of a local shard."""
 
 
 class EventRecorder(Protocol):
-    """Sees a node's events and effects, in order: a `meshd.recording.Journal`, or a trace."""
+    """An observer of a node's events and effects, such as a `meshd.recording.Journal` or
+    a trace.
+    """
 
-    def begin(self, event: Event, now: Instant) -> None: ...
-    def end(self, effects: list[Effect]) -> None: ...
+    def begin(self, event: Event, now: Instant) -> None:
+        """Record an event just before the node handles it."""
+
+    def end(self, effects: list[Effect]) -> None:
+        """Record the effects that the node returned for the event passed to `begin`."""
 
 
 class Driver:
-    """Feeds events to a node one at a time and performs what it asks, in order.
+    """The event loop of one node: it feeds in events one at a time and performs the effects.
 
-    `post` may be called by anything that runs on the same trio loop, also before `run`. Effects
-    behind a `Persist` wait for its commit, while other events go on. A `journal` records them.
+    Effects are performed in order. Those that follow a `Persist` are held back until its row is
+    committed, while the node goes on handling other events. If a `journal` is given, it records
+    every event and its effects.
+
+    Any task on the same trio loop may call `post`, even before `run`.
     """
 
     ports: NodePorts
-    """Those of `run`."""
+    """The I/O interfaces that were passed to `run`; unset until `run` is called."""
 
     def __init__(self, node: Node, journal: EventRecorder | None = None) -> None:
         self.node = node
         self.journal = journal
         self.on_notification: Callable[[Notification], None] = lambda notification: None
-        """Gets every one at once, unlike a subscription."""
+        """A callback that gets every notification synchronously and so never misses one."""
         self.on_stream: Callable[[PayloadArrived | PayloadLost], None] = lambda payload: None
-        """Gets what concerns STREAM_PORT, which is too much to be a notification."""
+        """A callback for payloads that arrive or are lost on `STREAM_PORT`.
+
+        Stream packets are too frequent to be delivered as notifications.
+        """
         self.handled = 0
-        """Events handled since the start."""
+        """Number of events that the node has handled since the daemon started."""
         self.inbox_full = 0
-        """How often links had to wait for room."""
+        """Number of times that a link had to wait because the driver was at capacity."""
         self._inbox: deque[Event] = deque()
         self._posted = self._taken = 0
-        """Events that were posted, and how many of them have been handled."""
+        """Numbers of events added to the inbox (`_posted`) and removed from it (`_taken`)."""
         self._inbox_frames = self._inbox_bytes = 0
         self._room = trio.lowlevel.ParkingLot()
         self._wakeup = trio.Event()
-        self._still = False
+        self._paused = False
         self._subscriptions: dict[str | None, dict[Subscription, None]] = {}
-        """By topic."""
+        """The open subscriptions by topic; those under None are offered every notification."""
         self.store_blocked: StoreBlocked | None = None
-        """Why commits wait."""
+        """The error that currently blocks commits, or None while the store is writable."""
         self._uncommitted_bytes = 0
         self._progress = trio.lowlevel.ParkingLot()
-        """Tasks that look again once events have been handled, or rows committed."""
+        """Tasks in `wait_until`, which are woken after events are handled or rows committed."""
         self._uncommitted: list[list[Effect]] = []
         self._commits_begun = self._commits_done = 0
         self._to_commit = trio.Event()
-        self._for_disk: list[DiskEffect] = []
-        """What waits for the blobs' disk: no more than fetches and askers may have under way."""
-        self._disk_news = trio.Event()
+        self._disk_queue: list[DiskEffect] = []
+        """Blob reads and writes waiting for the disk thread.
+
+        The list is bounded by the limits on outstanding fetches and on requests from peers.
+        """
+        self._disk_wakeup = trio.Event()
 
     def post(self, event: Event) -> None:
-        """Give the node an event; it is handled soon, in the order of posting."""
+        """Queue an event for the node and return at once. Events are handled in posting order."""
         self._posted += 1
         if isinstance(event, FrameReceived):
             self._inbox_frames += 1
@@ -173,19 +205,21 @@ class Driver:
         self._wakeup.set()
 
     def report(self, note: Note) -> None:
-        """Show subscribers something that happened around the node, not in it."""
+        """Publish a note that comes from the daemon itself; the node does not see it."""
         self._notify(note)
 
     async def submit(self, event: Event) -> None:
-        """Give the node an event; return once it is handled and what it changed is on disk.
+        """Post an event and wait until it is handled and its changes are committed to disk.
 
-        Raises MeshError "not-stored" if the store stays blocked.
+        Raises:
+            MeshError: "not-stored" if the store is still blocked after `STORE_TIMEOUT_S`. The
+                changes stay in memory and are committed when the store recovers.
         """
         self.post(event)
         number = self._posted
         await self.wait_until(lambda: self._taken >= number)
         commits = self._commits_begun
-        while not await self.wait_until(lambda: self._commits_done >= commits, STORE_PATIENCE_S):
+        while not await self.wait_until(lambda: self._commits_done >= commits, STORE_TIMEOUT_S):
             if self.store_blocked is not None:
                 waits = (
                     "The request waits in memory, and is carried out unless the daemon stops first"
@@ -193,14 +227,19 @@ class Driver:
                 raise MeshError("not-stored", f"{self.store_blocked.message}. {waits}")
 
     async def wait_until(self, holds: Callable[[], bool], within_s: float = math.inf) -> bool:
-        """Wait until a view of the node shows something, at most so long; whether it does."""
+        """Wait until a condition on the node's state is true, and return whether it is.
+
+        Args:
+            holds: The condition. It is checked after each batch of events and each commit.
+            within_s: Timeout in real seconds.
+        """
         with trio.move_on_after(within_s):
             while not holds():
                 await self._progress.park()
         return holds()
 
     async def wait_for_capacity(self) -> None:
-        """Return once the inbox has room for a frame; a link asks before it posts one."""
+        """Wait until the inbox has room. Links call this before posting a frame (backpressure)."""
         while self._is_full():
             self.inbox_full += 1
             await self._room.park()
@@ -220,9 +259,14 @@ class Driver:
     def subscribe(
         self, wanted: Callable[[Notification], bool], topic: str | None = None
     ) -> Iterator[Subscription]:
-        """The notifications that are wanted, from now on; a slow reader loses some.
+        """Subscribe to notifications for the duration of a `with` block.
 
-        With a `topic` (a port, a letter or a job) it costs nothing while others are reported.
+        A subscriber that falls behind loses notifications; see `Subscription.missed`.
+
+        Args:
+            wanted: A filter that returns True for the notifications to queue.
+            topic: A letter port, letter id or job id. If given, the filter is called only for
+                notifications about it, so that unrelated ones cost nothing.
         """
         subscription = Subscription(wanted)
         others = self._subscriptions.setdefault(topic, {})
@@ -241,42 +285,54 @@ class Driver:
         *,
         task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED,
     ) -> None:
-        """Start the node from its store and carry it until cancelled.
+        """Restore the node from its store, then run its event loop until cancelled.
 
-        Raises MeshError("store-failed") when a commit fails: what was not acknowledged is then
-        unknown, and only a restart from the disk can tell. A blocked store ends only the start.
+        A full disk or a locked store is fatal only for the first commit. Later commits are retried
+        until they succeed.
+
+        Args:
+            ports: The interfaces through which effects are performed.
+            addresses: The addresses that the node announces to other nodes.
+
+        Raises:
+            MeshError: "store-failed" if a commit fails for another reason. Only a restart can then
+                tell which of the unacknowledged rows reached the disk.
         """
         self.ports = ports
         async with trio.open_nursery() as nursery:
-            self._take(Started(ports.store.load(), ports.blobs.cids(), addresses))
-            while self._uncommitted:  # the numbers reserved for this life, before any is used
+            self._handle(Started(ports.store.load(), ports.blobs.cids(), addresses))
+            # The sequence numbers reserved for this run must be durable before any is used.
+            while self._uncommitted:
                 await self._commit_waiting(ports.store.commit)
             nursery.start_soon(self._commit)
-            nursery.start_soon(self._use_disk)
+            nursery.start_soon(self._run_disk_loop)
             task_status.started()
             while True:
                 self._turn()
                 self._progress.unpark_all()
-                await self._rest()
+                await self._sleep_until_due()
 
     def set_paused(self, *, still: bool) -> None:
-        """Take no event from now on, as a process that is stopped; or go on with all that came."""
-        self._still = still
+        """Pause (`still=True`) or resume the handling of events, like SIGSTOP and SIGCONT.
+
+        Events that are posted during the pause are handled after it.
+        """
+        self._paused = still
         self._wakeup.set()
 
     def _turn(self) -> None:
-        """Handle what is due, a bounded number of events at a time."""
-        if self._still:
+        """Handle due timers and queued events, stopping after `EVENTS_PER_TURN` of them."""
+        if self._paused:
             return
         due = self.node.next_deadline()
         if due is not None and due <= self.ports.clock.now():
-            self._take(TimerFired())  # timers first: a full inbox must not starve them
-        for _ in range(EVENTS_A_TURN):
+            self._handle(TimerFired())  # timers first: a full inbox must not starve them
+        for _ in range(EVENTS_PER_TURN):
             deadline = self.node.next_deadline() if not self._inbox else None
             if self._inbox:
-                self._take(self._next())
+                self._handle(self._next())
             elif deadline is not None and deadline <= self.ports.clock.now():
-                self._take(TimerFired())
+                self._handle(TimerFired())
             else:
                 return
 
@@ -289,19 +345,22 @@ class Driver:
             self._announce_room()
         return event
 
-    async def _rest(self) -> None:
-        """Sleep until an event comes or the node's deadline."""
-        if self._inbox and not self._still:
+    async def _sleep_until_due(self) -> None:
+        """Sleep until an event is posted or the node's next timer is due."""
+        if self._inbox and not self._paused:
             return await trio.lowlevel.checkpoint()
         self._wakeup = trio.Event()
         deadline = self.node.next_deadline()
-        if deadline is None or self._still:
+        if deadline is None or self._paused:
             await self._wakeup.wait()
             return
         with trio.move_on_after(self.ports.clock.real_seconds_until(deadline)):
             await self._wakeup.wait()
 
-    def _take(self, event: Event) -> None:
+    def _handle(self, event: Event) -> None:
+        """Pass one event to the node, record it in the journal and perform the resulting
+        effects.
+        """
         self.handled += 1
         if isinstance(event, _OBSERVED):
             self._notify(event)
@@ -318,7 +377,7 @@ class Driver:
     # --- effects --------------------------------------------------------------------------------
 
     def _perform(self, effects: list[Effect]) -> None:
-        """Perform effects in order, up to the first Persist; the rest follows its commit."""
+        """Perform effects in order up to the first `Persist`, and defer the rest to its commit."""
         for index, effect in enumerate(effects):
             if isinstance(effect, Persist):
                 self._uncommitted.append(effects[index:])
@@ -326,19 +385,22 @@ class Driver:
                 self._commits_begun += 1
                 self._to_commit.set()
                 return
-            self._carry_out(effect)
+            self._perform_one(effect)
 
     async def _commit(self) -> None:
-        """Commit what waits, in the order in which it came, and perform what stands behind it."""
+        """Run the commit loop, which writes pending rows in order and releases deferred effects."""
         while True:
             await self._to_commit.wait()
-            await self._commit_waiting(self._commit_patiently)
+            await self._commit_waiting(self._commit_with_retry)
 
-    async def _commit_patiently(self, rows: list[Row]) -> None:
-        """A full disk and a lock pass. Until then the node goes on, and acknowledges no row."""
+    async def _commit_with_retry(self, rows: list[Row]) -> None:
+        """Commit rows, retrying for as long as the disk is full or the store is locked.
+
+        Meanwhile the node keeps handling events, but acknowledges nothing that depends on a row.
+        """
         while True:
             try:
-                if self.ports.blobs.has_unflushed:  # a row may promise one of them
+                if self.ports.blobs.has_unflushed:  # a row may refer to an unflushed blob
                     await trio.to_thread.run_sync(self.ports.blobs.flush)
                 await self.ports.store.commit(rows)
                 break
@@ -348,6 +410,7 @@ class Driver:
         self._on_store_changed(None)
 
     def _on_store_changed(self, blocked: StoreBlocked | None) -> None:
+        """Notify the node and subscribers when the store becomes blocked or writable again."""
         before = self.store_blocked
         self.store_blocked = blocked
         if blocked is not None and (before is None or before.code != blocked.code):
@@ -358,6 +421,7 @@ class Driver:
             self.report(Note("store-writable", {"after": before.code}))
 
     async def _commit_waiting(self, commit: Callable[[list[Row]], Awaitable[None]]) -> None:
+        """Write all pending rows as one group commit, then perform the effects deferred to it."""
         size = self._uncommitted_bytes
         waiting = self._uncommitted
         self._uncommitted = []
@@ -371,19 +435,19 @@ class Driver:
         self._commits_done += len(waiting)
         self._progress.unpark_all()
 
-    async def _use_disk(self) -> None:
-        """Read, write and hash blobs in a thread, as much at a time as has gathered meanwhile."""
+    async def _run_disk_loop(self) -> None:
+        """Run the loop that reads, writes and hashes blobs in a thread, one batch at a time."""
         while True:
-            await self._disk_news.wait()
-            effects = self._for_disk
-            self._for_disk = []
-            self._disk_news = trio.Event()
+            await self._disk_wakeup.wait()
+            effects = self._disk_queue
+            self._disk_queue = []
+            self._disk_wakeup = trio.Event()
             for event in await trio.to_thread.run_sync(
                 perform_disk_effects, effects, self.ports.blobs
             ):
                 self.post(event)
 
-    def _carry_out(self, effect: Effect) -> None:
+    def _perform_one(self, effect: Effect) -> None:
         ports = self.ports
         match effect:
             case SendFrame(link=link, frame=frame, priority=priority):
@@ -402,8 +466,8 @@ class Driver:
                 ports.on_work(effect)
                 self._notify(effect)
             case for_disk if isinstance(for_disk, DISK_EFFECTS):
-                self._for_disk.append(for_disk)
-                self._disk_news.set()
+                self._disk_queue.append(for_disk)
+                self._disk_wakeup.set()
             case PayloadOffered():
                 self.post(effect)
             case PayloadArrived() | PayloadLost() if effect.port == STREAM_PORT:
@@ -414,7 +478,7 @@ class Driver:
             case report if isinstance(report, _REPORTED):
                 self._notify(report)
             case _:
-                raise AssertionError(f"no driver carries out {effect!r}")
+                raise AssertionError(f"the driver cannot perform {effect!r}")
 
     def _notify(self, notification: Notification) -> None:
         self.on_notification(notification)
@@ -424,6 +488,7 @@ class Driver:
 
 
 def _topic_of(notification: Notification) -> str:
+    """Return the letter port, letter id or job id that a notification is about, or ""."""
     match notification:
         case LetterArrived():
             return notification.port
@@ -436,18 +501,23 @@ def _topic_of(notification: Notification) -> str:
 
 
 def _held_bytes(effect: Effect) -> int:
+    """Return the size that a deferred effect counts towards `UNCOMMITTED_BYTES_MAX`."""
     return EFFECT_BYTES + (len(effect.value or b"") if isinstance(effect, Persist) else 0)
 
 
 class Subscription:
-    """The notifications for one reader. Bounded: `missed` counts what it was too slow for."""
+    """A bounded queue of notifications for one subscriber."""
 
     def __init__(self, wanted: Callable[[Notification], bool]) -> None:
         self._wanted = wanted
         self._send, self._receive = trio.open_memory_channel[Notification](NOTIFICATIONS_MAX)
         self.missed = 0
+        """Number of notifications that were dropped because the queue was full."""
 
     def offer(self, notification: Notification) -> None:
+        """Queue a notification if it passes the filter, or count it as missed if there is
+        no room.
+        """
         if not self._wanted(notification):
             return
         try:
@@ -456,10 +526,11 @@ class Subscription:
             self.missed += 1
 
     async def next(self) -> Notification:
+        """Wait for the next notification and return it."""
         return await self._receive.receive()
 
     def drain(self) -> Iterator[Notification]:
-        """What has come and was not taken yet."""
+        """Remove and yield the notifications that are already queued, without waiting."""
         with suppress(trio.WouldBlock):
             while True:
                 yield self._receive.receive_nowait()

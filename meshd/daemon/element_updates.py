@@ -1,8 +1,9 @@
-"""New elements for a running daemon: from an operator, or from gossip, each by its time.
+"""Updates of a running daemon's orbital elements, from an operator or from gossip.
 
-What an operator gives to one daemon alone must be given to all, for the same instant. What is
-published reaches every node as signed records. Accepted updates are on disk, whole or not at all,
-before the sky changes, so that a restart has them.
+Each update takes effect at a given instant, so that all nodes switch contact plans together. An
+operator either loads the same update into every daemon, with the same instant, or publishes it
+once, and gossip carries it to every node as signed records. An accepted update is written to disk
+atomically before it is applied, so it survives a restart.
 """
 
 from __future__ import annotations
@@ -44,37 +45,42 @@ from protocols.record import Statement
 from protocols.types import Instant
 
 UPDATES = "elements.json"
+"""Name of the file in the daemon's home that stores the accepted element updates."""
 
 REFUSED_SHOWN_MAX = 100
+"""Maximum number of rejected element sets that one response lists individually."""
 
 RECEIVED_MAX = 16_384
-"""Orbits that wait to be taken: those of one more catalogue than there is."""
+"""Maximum number of gossiped element sets waiting to be applied; further ones are dropped.
+
+The limit is chosen to hold a whole satellite catalogue.
+"""
 
 GATHER_S = 0.2
-"""A catalogue comes as many records: they are taken together."""
+"""Time for which gossiped element sets are collected, so that a catalogue is applied as a batch."""
 
 
 class ElementUpdater:
-    """Takes what `meshd elements` gives to one daemon, and what gossip brings it."""
+    """The component that applies new orbital elements from `meshd elements` and from gossip."""
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
         self._clock = context.clock
-        self._taking = trio.Lock()
-        """One update at a time: each builds on the last."""
+        self._update_lock = trio.Lock()
+        """A lock that serialises updates, because each one builds on the previous one."""
         self._received: list[ElementsReceived] = []
         self._news = trio.Event()
 
     # --- gossip ---------------------------------------------------------------------------------
 
     def on_published(self, elements: ElementsReceived) -> None:
-        """Take elements that gossip has brought, soon."""
+        """Queue an element set that has arrived by gossip, for `run` to apply."""
         if self._context.plan_source is not None and len(self._received) < RECEIVED_MAX:
             self._received.append(elements)
             self._news.set()
 
     async def run(self) -> None:
-        """Take what is received, until cancelled."""
+        """Apply gossiped element sets in batches, until cancelled."""
         while True:
             await self._news.wait()
             await trio.sleep(GATHER_S)
@@ -89,14 +95,14 @@ class ElementUpdater:
                     tuple(Provenance(each.author, each.issued_at) for each in of_then),
                 )
                 try:
-                    await self._take(update)
+                    await self._apply(update)
                 except InputError:
-                    continue  # nothing newer in it, or no satellite of this sky
+                    continue  # the sets are outdated, or belong to unknown satellites
 
     # --- the API --------------------------------------------------------------------------------
 
     def status(self) -> ElementsStatus:
-        """The sky of now, and what waits for its time."""
+        """Return the digest of the elements in use and the updates that are not in effect yet."""
         source = self._plan_source()
         now = self._clock.now()
         pending = ElementSchedule(source.sky, source.updates.updates).pending(now)
@@ -114,17 +120,24 @@ class ElementUpdater:
         )
 
     async def load(self, request: ElementsRequest) -> ElementsAnswer:
-        """Take the element sets of some files, here or everywhere, to count from an instant.
+        """Schedule the element sets in the request's files to take effect at `request.at`.
 
-        Raises InputError, and what `accept` and `publish` raise.
+        With `request.publish` they are gossiped to the whole mesh; otherwise only this daemon
+        applies them.
+
+        Raises:
+            InputError: If the time or the files are invalid, or no element set is usable.
+            NotFound: "no-plan" if this daemon has no constellation.
+            MeshError: If the update cannot be saved, or this node is not allowed to publish it.
         """
         return await (self._publish if request.publish else self._accept)(request)
 
     async def _accept(self, request: ElementsRequest) -> ElementsAnswer:
-        """For this daemon alone.
+        """Schedule an element update on this daemon only.
 
-        Raises what `ElementSchedule.accept` and `sky_from_documents` raise; MeshError
-        "unwritable-file".
+        Raises:
+            InputError: If the time or the files are invalid, or no element set is usable.
+            MeshError: "unwritable-file" if the update cannot be saved.
         """
         source = self._plan_source()
         now = self._clock.now()
@@ -132,15 +145,17 @@ class ElementUpdater:
         check_time(at, now)
         elements, refused = await _read(request.documents)
         update = ElementUpdate(at, elements, (Provenance("", now),) * len(elements))
-        useless = await self._take(update, by_name=False)
-        answer = _answer(at, len(elements) - len(useless), (*refused, *useless))
+        rejected = await self._apply(update, by_name=False)
+        answer = _answer(at, len(elements) - len(rejected), (*refused, *rejected))
         answer.sky = (await trio.to_thread.run_sync(source.at, at)).sky.digest
         return answer
 
     async def _publish(self, request: ElementsRequest) -> ElementsAnswer:
-        """Sign them as this node, and have gossip spread them.
+        """Sign the request's element sets with this node's key and gossip them to the mesh.
 
-        Raises MeshError with the code by which others would refuse the first of them.
+        Raises:
+            MeshError: If other nodes would reject one of the sets, with the code that they would
+                give for the first such set. Nothing is published then.
         """
         node = self._context.node
         now = self._clock.now()
@@ -160,34 +175,43 @@ class ElementUpdater:
             self._context.driver.post(Publish(orbit, ORBIT_TTL_NS))
         return _answer(at, len(orbits), refused)
 
-    async def _take(
+    async def _apply(
         self, update: ElementUpdate, *, by_name: bool = True
     ) -> tuple[RejectedEntry, ...]:
-        """Have them on disk, then in the sky; those that are of no use. InputError if all are."""
+        """Save an element update to disk, schedule it, and return the sets that were rejected.
+
+        Args:
+            update: The element sets and the instant at which they take effect.
+            by_name: True for gossiped sets. Their satellite names must match the constellation's,
+                and they are applied even if they cannot be saved.
+
+        Raises:
+            InputError: If every set is rejected.
+        """
         source = self._plan_source()
         now = self._clock.now()
-        async with self._taking:
+        async with self._update_lock:
             sky = await trio.to_thread.run_sync(source.filed_sky, update.at)
             before = ElementSchedule(sky, source.updates.updates)
 
             def accept() -> tuple[ElementSchedule, tuple[RejectedEntry, ...]]:
                 return before.accept_published(update, now, by_name=by_name)
 
-            after, useless = await trio.to_thread.run_sync(accept)
+            after, rejected = await trio.to_thread.run_sync(accept)
             try:
                 await trio.to_thread.run_sync(write_updates, self._context.home, after.updates)
             except MeshError as error:
                 if not by_name:
                     raise
-                # All other nodes plan by them, and gossip brings them again after a restart.
+                # Apply them anyway: the other nodes do, and gossip resends them after a restart.
                 self._context.driver.report(Note(error.code, {"message": error.message}))
             source.updates.take(after.updates)
-        return useless
+        return rejected
 
     def _plan_source(self) -> PlanSource:
         source = self._context.plan_source
         if source is None:
-            message = "this daemon has no sky; start it with --catalog to give it new elements"
+            message = "this daemon has no sky to update; start it with --catalog"
             raise NotFound("no-plan", message)
         if not source.sky.elements:
             raise InputError("bad-elements", "the satellites of this sky have no elements")
@@ -197,6 +221,9 @@ class ElementUpdater:
 async def _read(
     documents: Mapping[str, str],
 ) -> tuple[tuple[Elements, ...], tuple[RejectedEntry, ...]]:
+    """Parse element files in a thread; return each satellite's newest set and the
+    rejected entries.
+    """
     files = [Document(name, text) for name, text in documents.items()]
     loaded = await trio.to_thread.run_sync(lambda: sky_from_documents(files).newest())
     return loaded.sky.elements, loaded.refused
@@ -212,7 +239,11 @@ def _answer(at: Instant, taken: int, refused: tuple[RejectedEntry, ...]) -> Elem
 
 
 def read_updates(home: Path) -> tuple[ElementUpdate, ...]:
-    """The updates a home has; none without a file. Raises MeshError "bad-updates"."""
+    """Read the element updates saved in a daemon's home; there are none if the file is missing.
+
+    Raises:
+        MeshError: "bad-updates" if the file is unreadable or invalid.
+    """
     path = home / UPDATES
     try:
         updates = msgspec.json.decode(path.read_bytes(), type=tuple[ElementUpdate, ...])
@@ -222,11 +253,15 @@ def read_updates(home: Path) -> tuple[ElementUpdate, ...]:
     except FileNotFoundError:
         return ()
     except (OSError, msgspec.DecodeError, MeshError) as error:
-        message = f"cannot read {path}: {error}; remove it and give the elements again"
+        message = f"cannot read {path}: {error}; remove it and load the elements again"
         raise MeshError("bad-updates", message) from None
     return updates
 
 
 def write_updates(home: Path, updates: tuple[ElementUpdate, ...]) -> None:
-    """Return once they are on disk. Raises MeshError "unwritable-file"."""
+    """Save element updates in a daemon's home, atomically and durably.
+
+    Raises:
+        MeshError: "unwritable-file" if the file cannot be written.
+    """
     write_atomically(home / UPDATES, msgspec.json.encode(updates))

@@ -1,4 +1,4 @@
-"""Keeps a daemon listening while its machine changes addresses, and knows what it announces."""
+"""A daemon's listen and announced addresses, kept current as the machine's addresses change."""
 
 from __future__ import annotations
 
@@ -18,11 +18,18 @@ from protocols.errors import MeshError
 from protocols.types import NodeId
 
 PORT_FILE = "listening"
+"""Name of the file in the daemon's home that records the ports bound in the previous run."""
+
 INTERFACE_FILE = "interfaces.json"
+"""Name of the file in the daemon's home that maps each listen address to its network interface."""
 
 
 class Listeners:
-    """One for each address of the settings. Without `survey` they are taken as they stand."""
+    """The addresses on which a daemon listens, one for each `listen` setting.
+
+    The configured addresses are used as written until `survey` checks them against the machine's
+    network interfaces.
+    """
 
     def __init__(self, home: Path, config: Config, me: NodeId) -> None:
         self._home = home
@@ -30,39 +37,45 @@ class Listeners:
         self._me = me
         self._asked = [split_address(address)[1] for address in config.listen]
         self._hosts = [host_and_port(address)[0] for address in self._asked]
-        """The IP address that each stands for now."""
+        """The IP address currently used for each configured listen address."""
         self._bound: list[str] = []
         self._interfaces: dict[str, str] = {}
         self.problems: list[Problem] = []
+        """Current listening problems, such as a configured address that the machine has lost."""
 
     @property
     def announced(self) -> tuple[str, ...]:
-        """What other nodes are to dial, each with /p2p/ID."""
+        """The multiaddrs that other nodes should dial, each ending in `/p2p/ID`."""
         given = [split_address(address)[1] for address in self._config.announce]
         addresses = given or dialable(self._bound, self._interfaces)
         return tuple(f"{address}/p2p/{self._me}" for address in addresses)
 
     def choices(self) -> list[tuple[str, ...]]:
-        """Where to listen at a start: at the ports of the last run, so that addresses given out
-        stay true; if one is taken, at those of the settings.
+        """Return the sets of addresses to try binding at startup, in order of preference.
+
+        The ports of the previous run come first, so that addresses known to other nodes stay valid.
+        The configured ports are the fallback if one of those is in use.
         """
         choices = [self._at_ports_of(self._asked)]
-        with suppress(OSError, ValueError):  # none, or cut short
+        with suppress(OSError, ValueError):  # the file is missing or truncated
             asked, _, bound = (self._home / PORT_FILE).read_text("utf-8").partition("\n\n")
             if asked == "\n".join(self._asked):
                 choices.insert(0, self._at_ports_of(bound.split("\n")))
         return choices
 
     def on_bound(self, addresses: tuple[str, ...]) -> None:
+        """Record the addresses that were bound, and save them so that the next run reuses the
+        ports.
+        """
         self._bound = [address.partition("/p2p/")[0] for address in addresses]
         text = "\n".join([*self._asked, "", *self._bound])
         (self._home / PORT_FILE).write_text(text, encoding="utf-8")
 
     async def survey(self) -> bool:
-        """Look at the machine's addresses; whether they have changed since the last look."""
+        """Read the machine's IP addresses and return whether they changed since the last call."""
         try:
             interfaces = read_interfaces()
-        except OSError:  # out of file descriptors, or an interface has just gone
+        except OSError:  # out of file descriptors, or an interface has just disappeared
             return False
         if self._bound and interfaces == self._interfaces and not self.problems:
             return False
@@ -72,7 +85,7 @@ class Listeners:
         return before != (interfaces, self._hosts)
 
     async def follow(self, links: Libp2pLinks) -> bool:
-        """Survey, and listen where the machine is now; whether anything has changed."""
+        """Rebind the listeners if the machine's addresses changed; return whether anything did."""
         changed = await self.survey()
         wanted = self._at_ports_of(self._bound)
         if list(wanted) == self._bound:
@@ -80,7 +93,7 @@ class Listeners:
         try:
             await links.listen_on(wanted)
         except MeshError as error:
-            self.problems.append(Problem(error.code, error.message, "it is tried again"))
+            self.problems.append(Problem(error.code, error.message, "the daemon keeps retrying"))
             return changed
         self._bound = list(wanted)
         return True
@@ -90,7 +103,11 @@ class Listeners:
         return tuple(multiaddr_of(host, host_and_port(address)[1]) for host, address in pairs)
 
     def _locate(self, interfaces: dict[str, str]) -> tuple[list[str], list[Problem]]:
-        """The home remembers the interface of each address, for a start on another network."""
+        """Return the IP address to bind for each listen address, and a problem for each lost one.
+
+        A lost address is replaced by the new address of the same interface, or by loopback. The
+        interfaces are saved in the home, so this also works after a restart on another network.
+        """
         path = self._home / INTERFACE_FILE
         known = dict[str, str]()
         with suppress(OSError, msgspec.DecodeError):
@@ -103,12 +120,12 @@ class Listeners:
             if host is None:
                 host = stand_in(address, known.get(address), interfaces)
                 message = f"this machine no longer has {address}: listening on {host} instead"
-                advice = "if that is for good, name another: meshd config set listen ADDRESS"
+                advice = "if the change is permanent, run: meshd config set listen ADDRESS"
                 problems.append(Problem("address-gone", message, advice))
             elif host in interfaces:
                 seen[address] = interfaces[host]
             hosts.append(host)
         if seen != known:
-            with suppress(MeshError):  # a full disk: loopback stands in then
+            with suppress(MeshError):  # if the disk is full, the fallback will be loopback
                 write_atomically(path, msgspec.json.encode(seen))
         return hosts, problems

@@ -1,4 +1,4 @@
-"""Watches the machine under a daemon: its clock is set, it sleeps, it moves to another network."""
+"""Background tasks that detect clock steps, sleep and address changes on the daemon's machine."""
 
 from __future__ import annotations
 
@@ -10,29 +10,39 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.problems import clock_mismatch
 from protocols.types import SECOND, Duration, LinkId
 
-LOOK_S = 1.0
+POLL_S = 1.0
+"""Interval at which the system clock and the machine's IP addresses are polled."""
+
 STEP_MIN_NS = SECOND
-"""Smaller steps of the clock are followed without an event."""
+"""Smallest step of the system clock that is reported as an event."""
 
 
 class ClockSetBack(Exception):
-    """UTC is too far behind mission time, which cannot go back: the node must start anew."""
+    """The error that restarts the node when the system clock is set back by over a minute.
+
+    Mission time is monotonic, so it cannot follow such a step within one run of the node.
+    """
 
     def __init__(self, behind_ns: Duration) -> None:
         self.seconds = round(behind_ns / SECOND)
+        """Number of seconds by which the system clock is behind mission time."""
 
 
 async def watch_clock(context: DaemonContext) -> None:
-    """Report steps, and wake what sleeps: trio's clock takes no part in them.
+    """Poll the system clock, report its steps, and wake the node and the planner after each.
 
-    Raises ClockSetBack.
+    They need waking because trio's timers ignore clock steps and time spent asleep. The task also
+    reports, once per link, a neighbour whose mission clock is configured differently.
+
+    Raises:
+        ClockSetBack: If the clock was set back too far for mission time to follow.
     """
     clock = context.clock
     driver = context.driver
     reported = set[LinkId]()
     offset_ns = _utc_offset_ns(context)
     while True:
-        await trio.sleep(LOOK_S)
+        await trio.sleep(POLL_S)
         if clock.is_lost():
             raise ClockSetBack(clock.ahead_ns())
         step_ns = _utc_offset_ns(context) - offset_ns
@@ -53,9 +63,10 @@ async def watch_clock(context: DaemonContext) -> None:
 
 
 async def watch_addresses(context: DaemonContext, links: Libp2pLinks) -> None:
+    """Poll the machine's IP addresses, and rebind and announce them when they change."""
     listeners = context.listeners
     while True:
-        await trio.sleep(LOOK_S)
+        await trio.sleep(POLL_S)
         if await listeners.follow(links):
             context.driver.post(AddressesChanged(listeners.announced))
             announced = " ".join(listeners.announced)
@@ -63,5 +74,5 @@ async def watch_addresses(context: DaemonContext, links: Libp2pLinks) -> None:
 
 
 def _utc_offset_ns(context: DaemonContext) -> int:
-    """What the mission clock follows, less the time that this machine was awake."""
+    """Return the offset of UTC from trio's monotonic clock; a change means a step or sleep."""
     return context.clock.real() - context.clock.ahead_ns() - round(trio.current_time() * SECOND)

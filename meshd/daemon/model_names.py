@@ -1,4 +1,6 @@
-"""The served models of the mesh, as the presences of their keepers name them."""
+"""Lookup of the models served in the mesh, which controllers advertise in their presence
+records.
+"""
 
 from __future__ import annotations
 
@@ -11,16 +13,19 @@ from protocols.features import MODEL, MODEL_NAME_MAX
 from protocols.types import NodeId
 
 MODELS_FILE = "models.json"
+"""Name of the file in the daemon's home that lists the models that it controls."""
 
 
 class PublishedModel(NamedTuple):
+    """A served model as advertised by gossip: its name, its kind and its controller's node."""
+
     name: str
     kind: str
     controller: NodeId
 
 
 def published_models(context: DaemonContext) -> list[PublishedModel]:
-    """By name, without those of nodes that have left."""
+    """Return the models served in the mesh, sorted by name, unless their controller has left."""
     found = []
     for node, member in context.node.router.members.items():
         for feature in member.presence.features:
@@ -32,14 +37,20 @@ def published_models(context: DaemonContext) -> list[PublishedModel]:
 
 
 def find_model(context: DaemonContext, text: str) -> PublishedModel:
-    """Whatever its case, and with or without its owner at the hub. NotFound "unknown-model"."""
+    """Find a served model by name, ignoring case, an "owner/" prefix and an ".onnx" suffix.
+
+    If several controllers serve that name, this node is preferred, then one that is not suspected.
+
+    Raises:
+        NotFound: "unknown-model" if no model matches.
+    """
     models = published_models(context)
     wanted = text.rpartition("/")[2].lower()
     matches = [each for each in models if wanted.removesuffix(".onnx") == each.name.lower()]
     matches = [each for each in models if wanted == each.name.lower()] or matches
     if not matches:
         names = [each.name for each in models]
-        hint = did_you_mean(text, names) or f"; there is: {', '.join(names[:10]) or 'none'}"
+        hint = did_you_mean(text, names) or f"; served models: {', '.join(names[:10]) or 'none'}"
         raise NotFound("unknown-model", f"no model {text!r} is served in this mesh{hint}")
     suspects = context.node.router.suspects
     return min(

@@ -1,4 +1,4 @@
-"""What people call nodes, and the nodes that they mean."""
+"""Translation between node ids and the names that users type and read."""
 
 from __future__ import annotations
 
@@ -11,28 +11,38 @@ from protocols.errors import InputError, NotFound
 from protocols.types import NodeId
 
 ID_TAIL_MIN = 6
-"""So many last characters of an id may stand for it: ids begin alike and end differently."""
+"""Minimum length of an id suffix that may abbreviate a node id.
+
+Suffixes are used because all ids start with the same characters.
+"""
 
 
 class NodeNames:
-    """Finds nodes by id, name or site, whatever the case."""
+    """A resolver that finds nodes by id, id suffix, name or site. Names and sites ignore case."""
 
     def __init__(self, me: NodeId, router: Router) -> None:
         self._me = me
         self._router = router
 
     def name_of(self, node: NodeId) -> str:
-        """What people call a node; its id when nothing is known of it."""
+        """Return a node's display name, or its id if the node is unknown."""
         return self._router.name_of(node)
 
     def site_of(self, node: NodeId) -> str:
+        """Return the satellite or station that a node represents, or "" if none is known."""
         member = self._router.members.get(node)
         return member.presence.site if member else ""
 
     def find(self, text: str, more: Iterable[NodeId] = ()) -> NodeId:
-        """The node a person means. `more` are nodes not yet members, known by id alone.
+        """Return the id of the node that a user's text refers to.
 
-        Raises NotFound "unknown-node" with the nearest names, InputError "ambiguous-node".
+        Args:
+            text: A node's id, id suffix, name or site.
+            more: Additional nodes that are not members yet and can be matched only by id.
+
+        Raises:
+            NotFound: "unknown-node" if none matches; the message suggests similar names.
+            InputError: "ambiguous-node" if several match.
         """
         members = self._router.members
         known = sorted({*members, *more, self._me})
@@ -43,7 +53,7 @@ class NodeNames:
         if not matches and len(text) >= ID_TAIL_MIN:
             matches = [node for node in known if node.endswith(text)]
         if len(matches) > 1:
-            message = f"{text!r} is {len(matches)} nodes; give an id: {' '.join(matches)}"
+            message = f"{text!r} matches {len(matches)} nodes; give an id: {' '.join(matches)}"
             raise InputError("ambiguous-node", message)
         if not matches:
             raise self._unknown(text)
@@ -56,7 +66,7 @@ class NodeNames:
     def _unknown(self, text: str) -> NotFound:
         plan = self._router.plan
         if plan is not None and any(fold(name) == fold(text) for name in plan.names):
-            message = f"{text!r} is in the sky, but no node there is known yet"
+            message = f"{text!r} is a site of the constellation, but no node there is known yet"
             return NotFound("unknown-node", message)
         members = self._router.members.values()
         names = [n for m in members for n in (m.presence.name, m.presence.site) if n]

@@ -1,4 +1,9 @@
-"""The sky that a configuration names, and contact plans that stay ahead of the clock."""
+"""Loading of the configured constellation, and the rolling contact plans computed from it.
+
+A contact plan covers a window of time that starts at a tick, a multiple of `TICK_NS` (ten minutes).
+`ContactPlanner` builds the next plan halfway through the window, and replaces the current plan
+whenever new orbital elements take effect.
+"""
 
 from __future__ import annotations
 
@@ -26,19 +31,34 @@ from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, Instant
 
 WINDOW_NS = 40 * MINUTE
+"""Length of the time window that a contact plan covers for a large constellation.
+
+The window starts at a ten-minute tick, and the next plan takes over halfway through it.
+"""
+
 WINDOW_SMALL_NS = 4 * HOUR
-"""A plan reaches this far from the start of its tick; half way through the next takes over."""
+"""Length of the time window that a contact plan covers for a constellation of up to
+`SMALL` sites.
+"""
 
 SMALL = 2_000
-"""A sky with so many satellites and stations at most is planned for hours: it takes half a second,
-and routes are found as quickly. Not with links of the user's own, which take a call for each step.
+"""Maximum number of satellites and stations for which contact plans cover `WINDOW_SMALL_NS`.
+
+Such a plan takes half a second to build and does not slow down route searches. A user-defined link
+function always gets the short window, because it is called at every time step.
 """
 
 PLANS_MAX = 4
-SKIES_MAX = 16
+"""Maximum number of contact plans that the planner caches."""
 
-MENDED_MAX = 40
-"""Above so many changed satellites a plan is built anew: each costs some 50 ms of a large sky."""
+SKIES_MAX = 16
+"""Number of cached versions of a constellation above which the cache is cleared."""
+
+PATCHED_MAX = 40
+"""Maximum number of changed satellites for which a plan is patched instead of rebuilt.
+
+Patching takes about 50 ms per satellite in a large constellation.
+"""
 
 LINK_RULES = (
     "isl",
@@ -49,33 +69,36 @@ LINK_RULES = (
     "ground",
     "antennas",
 )
-"""Fields of a configuration by which the link policy differs from what suits the sky."""
+"""Names of the configuration fields that override the constellation's default link policy."""
 
 
 class PendingUpdates:
-    """The updates of a sky that were accepted, and a way to wait for the next."""
+    """The accepted updates to a constellation's orbital elements, with a change signal."""
 
     def __init__(self, updates: tuple[ElementUpdate, ...] = ()) -> None:
         self.updates = updates
         self.news = trio.Event()
-        """Set when updates have been accepted; then there is another."""
+        """An event that wakes the planner. `wake` sets it and replaces it with a new one."""
         self.rules_since: Instant | None = 0
-        """From when the mesh plans by rules 2; None while it stays with 1 (`sky_rules.py`)."""
+        """The instant from which the mesh plans with version 2 of the sky rules.
+
+        None means that the mesh stays on version 1 for now. See `sky_rules.py`.
+        """
         self._skies: dict[tuple[str, Instant | None, Instant], Sky] = {}
 
     def take(self, updates: tuple[ElementUpdate, ...]) -> None:
-        """From now on these are the updates."""
+        """Replace the accepted updates and wake the planner."""
         self.updates = updates
         self._skies = {}
         self.wake()
 
     def wake(self) -> None:
-        """Have the planner look again, at the updates and at the clock."""
+        """Wake the planner so that it rechecks the updates and the clock."""
         self.news.set()
         self.news = trio.Event()
 
     def sky_at(self, first: Sky, at: Instant) -> Sky:
-        """What a sky has become by an instant."""
+        """Return the constellation `first` with all updates applied that are in effect at `at`."""
         past = max((u.at for u in self.updates if u.at <= at), default=None)
         if len(self._skies) > SKIES_MAX:
             self._skies = {}
@@ -87,42 +110,58 @@ class PendingUpdates:
 
 
 def _of_tick(sky: Sky, at: Instant) -> Sky:
-    """With one set a satellite: that of the tick, so that all nodes change over together."""
+    """Reduce each satellite's element history to the set in effect at the last tick up to `at`.
+
+    Rounding down to a tick makes all nodes switch element sets at the same instant.
+    """
     tick = at - at % TICK_NS
     return sky.during(tick, tick + 1)
 
 
 @dataclass(frozen=True, slots=True)
 class PlanSource:
-    """What a node predicts from: all nodes of a mesh must have the same."""
+    """The constellation and link policy from which a node computes its contact plans.
+
+    All nodes of a mesh must use the same ones.
+    """
 
     sky: Sky
     policy: LinkPolicy
     loaded: LoadedSky | None = None
-    """The same sky, with the files it was read from."""
+    """The constellation together with details of the files that it was read from, if known."""
 
     updates: PendingUpdates = field(default_factory=PendingUpdates)
-    """What was accepted to change the sky as time passes."""
+    """The orbital element updates that have been accepted since the files were loaded."""
 
     first_rules: PlanSource | None = None
-    """The same files by rules 1, where that makes a difference and the mesh may need them."""
+    """The same files interpreted with version 1 of the sky rules, for nodes of release 0.1.0.
+
+    None if version 1 gives the same result or cannot be needed.
+    """
 
     @property
     def ids(self) -> tuple[str, str]:
-        """What neighbours compare."""
+        """The constellation digest and link policy code, which neighbours compare when
+        they link.
+        """
         return self.sky.digest, self.policy.code
 
     def _by_rules(self, at: Instant) -> PlanSource:
+        """Return the variant of this source for the version of the sky rules in effect at `at`."""
         since = self.updates.rules_since
         return self.first_rules or self if since is None or at < since else self
 
     def at(self, instant: Instant) -> PlanSource:
-        """The sky and policy that count at an instant."""
+        """Return the constellation and link policy that are in effect at an instant."""
         source = self._by_rules(instant)
         return PlanSource(self.updates.sky_at(source.sky, instant), source.policy)
 
     def over(self, start: Instant, end: Instant) -> PlanSource:
-        """The same for a question about a span: with the later sets of its files too."""
+        """Return the constellation and link policy for a query about a time span.
+
+        Unlike `at`, the result keeps the element sets from the files that take effect during the
+        span.
+        """
         source = self._by_rules(start)
         if not source.sky.history:
             return self.at(start)
@@ -130,30 +169,42 @@ class PlanSource:
         return PlanSource(schedule.sky_at(start), source.policy)
 
     def has_later_sets(self, start: Instant, end: Instant) -> bool:
-        """Whether its files have elements that count in a span, and not at its first tick."""
+        """Return whether the files have element sets that take effect during a time span.
+
+        The span is extended back to the last tick at or before `start`.
+        """
         epochs = (e.epoch for sets in self._by_rules(start).sky.history.values() for e in sets[1:])
         return any(start - start % TICK_NS < epoch < end for epoch in epochs)
 
     def filed_sky(self, at: Instant) -> Sky:
-        """The sky of an instant by its files alone."""
+        """Return the constellation at an instant according to its files, without any updates."""
         return _of_tick(self._by_rules(at).sky, at)
 
     def next_change(self, at: Instant) -> Instant | None:
-        """The first instant after this one at which other elements or rules count."""
+        """Return the first instant after `at` at which the elements or sky rules change,
+        or None.
+        """
         epochs = (e.epoch for sets in self.sky.history.values() for e in sets[1:])
         changes = [-(-epoch // TICK_NS) * TICK_NS for epoch in epochs]
         changes += [self.updates.rules_since or 0, *(u.at for u in self.updates.updates)]
         return min((change for change in changes if change > at), default=None)
 
     def warnings(self, at: Instant) -> list[str]:
-        """What people should know before they believe this sky at an instant, in lines."""
+        """Return warnings for the user about the element files as of `at`, one line each."""
         return self.loaded.during(at, (1 << 63) - 1).warnings(at) if self.loaded else []
 
 
 def plan_source_of(config: Config, *, both_rules: bool = False) -> PlanSource | None:
-    """The sky and link policy a configuration names; None for a node under no sky.
+    """Load the configured constellation and link policy, or return None if there is none.
 
-    Raises InputError for a file that cannot be used, NotFound for an unknown preset or city.
+    Args:
+        config: The daemon's configuration.
+        both_rules: Whether to also prepare `PlanSource.first_rules`, so that the daemon can share a
+            mesh with nodes of release 0.1.0.
+
+    Raises:
+        InputError: If a file is unusable.
+        NotFound: If a preset or city is unknown.
     """
     stations = load_stations(config.stations)
     if not (config.constellation or config.catalog):
@@ -170,14 +221,17 @@ def plan_source_of(config: Config, *, both_rules: bool = False) -> PlanSource | 
         return PlanSource(loaded.sky, policy_with(loaded.sky, given | {"rules": rules}), loaded)
 
     source = by(given.get("rules", SKY_RULES))
-    with suppress(InputError):  # then no daemon of release 0.1.0 has this sky
+    with suppress(InputError):  # if rules 1 reject the files, no 0.1.0 daemon can be using them
         if both_rules and "rules" not in given and (first := by(1)).ids != source.ids:
             return replace(source, first_rules=first)
     return source
 
 
 class ContactPlanner:
-    """Contact plans by window, built in a thread, one for all daemons of the process."""
+    """A builder and cache of contact plans, shared by all daemons of a process.
+
+    Plans are built one at a time in a worker thread, so the event loop keeps running.
+    """
 
     def __init__(self) -> None:
         self._plans: dict[tuple[str, str, Instant], ContactPlan] = {}
@@ -186,9 +240,10 @@ class ContactPlanner:
     async def ahead(
         self, source: PlanSource | None, clock: ClockPort
     ) -> AsyncGenerator[ContactPlan, None]:
-        """One plan after another, each before the last runs out; none without a sky.
+        """Yield contact plans indefinitely, each halfway through the previous one's window.
 
-        Where new elements come to count inside a plan, the one that has them takes its place.
+        If new elements take effect within a window, an updated plan for the same window is yielded
+        at that instant. Nothing is yielded if `source` is None.
         """
         while source is not None:
             since = clock.now()
@@ -198,7 +253,7 @@ class ContactPlanner:
             while clock.now() < end:
                 news = source.updates.news
                 now = clock.now()
-                if await self._is_old(plan, source, now):  # what all others plan by came late
+                if await self._is_old(plan, source, now):  # an update arrived after its time
                     plan = await self.changed(plan, source, now)
                     since = now
                     yield plan
@@ -215,6 +270,7 @@ class ContactPlanner:
                     yield plan
 
     async def _is_old(self, plan: ContactPlan, source: PlanSource, now: Instant) -> bool:
+        """Return whether a plan was built from elements or rules that are no longer in effect."""
         if not (source.updates.updates or source.first_rules or source.sky.history):
             return False
         return (await trio.to_thread.run_sync(source.at, now)).ids != (
@@ -223,17 +279,19 @@ class ContactPlanner:
         )
 
     async def changed(self, plan: ContactPlan, source: PlanSource, at: Instant) -> ContactPlan:
-        """The plan of the same window by the elements that count at an instant."""
+        """Return a plan for the same window as `plan`, using the elements in effect at `at`."""
         source = await trio.to_thread.run_sync(source.at, at)
         key = (source.sky.digest, source.policy.code, plan.start)
-        return await self._built(key, partial(_renewed, plan, source.sky, source.policy))
+        return await self._built(key, partial(_updated_plan, plan, source.sky, source.policy))
 
     async def at(self, source: PlanSource, now: Instant) -> ContactPlan:
-        """The plan whose tick `now` is in. The loop goes on while it is built."""
+        """Return the plan whose window starts at the last tick up to `now`, building it
+        if needed.
+        """
         source = await trio.to_thread.run_sync(source.at, now)
         start = now - now % TICK_NS
         key = (source.sky.digest, source.policy.code, start)
-        # It goes on from the newest plan of the same sky: states are not made twice.
+        # Reuse the satellite states already propagated for the newest plan of this constellation.
         last = next((p for k, p in reversed(self._plans.items()) if k[:2] == key[:2]), None)
         small = len(source.sky.names) <= SMALL and source.policy.links is None
         window = (start, start + (WINDOW_SMALL_NS if small else WINDOW_NS))
@@ -242,11 +300,12 @@ class ContactPlanner:
     async def _built(
         self, key: tuple[str, str, Instant], build: Callable[[], ContactPlan]
     ) -> ContactPlan:
+        """Return the cached plan for `key`, or build it in a thread and evict older plans."""
         async with self._building:
             if key not in self._plans:
                 built = await trio.to_thread.run_sync(lambda: check_rule(build()))
                 past = [k for k in self._plans if k[:2] == key[:2] and k[2] < key[2]]
-                for each in past:  # of a large sky each takes much memory, and none is asked again
+                for each in past:  # past plans can be large, and are never requested again
                     del self._plans[each]
                 self._plans[key] = built
                 while len(self._plans) > PLANS_MAX:
@@ -254,28 +313,32 @@ class ContactPlanner:
             return self._plans[key]
 
 
-def _renewed(plan: ContactPlan, sky: Sky, policy: LinkPolicy) -> ContactPlan:
-    """The plan mended where few elements are others, else built anew: the same either way."""
+def _updated_plan(plan: ContactPlan, sky: Sky, policy: LinkPolicy) -> ContactPlan:
+    """Return a plan for the same window as `plan`, with a new constellation and link policy.
+
+    The plan is patched if only a few satellites changed, and rebuilt otherwise. Both methods give
+    the same result.
+    """
     alike = (plan.names, plan.policy_code) == (sky.names, policy.code)
     before = _elements(plan) if alike else None
     after = sky.elements
     changed = [site for site, e in enumerate(after) if before is None or before[site] != e]
-    if not (before and isinstance(sky.satellites, Sgp4)) or len(changed) > MENDED_MAX:
+    if not (before and isinstance(sky.satellites, Sgp4)) or len(changed) > PATCHED_MAX:
         return build_plan(sky, policy, plan.start, plan.end)
     for site in changed:
         plan = update_plan(plan, site, after[site])
     assert plan.sky_digest == sky.digest and plan.trajectory is not None
-    plan.trajectory.all_states()  # here, not in the loop at the first search
+    plan.trajectory.all_states()  # propagate in this thread, not later on the event loop
     return plan
 
 
 def _elements(plan: ContactPlan) -> tuple[Elements, ...] | None:
-    """The elements that a plan was predicted from; None where that is not known."""
+    """Return the orbital elements that a plan was computed from, or None if they are unknown."""
     sky = sky_of(plan)
     return None if sky is None else sky.elements
 
 
 async def _until(clock: ClockPort, instant: Instant, news: trio.Event) -> None:
-    """Wait for a mission instant, or for news."""
+    """Sleep until a mission time, or until `news` is set if that happens first."""
     with trio.move_on_after(clock.real_seconds_until(instant)):
         await news.wait()

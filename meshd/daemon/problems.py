@@ -1,4 +1,7 @@
-"""What is wrong around a daemon, with what to do: for `status`, `doctor`, `connect` and the log."""
+"""Detection of a daemon's operational problems, each with advice for the operator.
+
+The problems are shown by `meshd status`, `meshd doctor` and `meshd connect`, and in the log.
+"""
 
 from __future__ import annotations
 
@@ -18,51 +21,61 @@ from protocols.errors import MeshError
 from protocols.link import Instance
 from protocols.types import SECOND
 
-NEW_KEY = "stop the daemon of the copied home, and start it in an empty home with its config.toml"
+NEW_KEY = "stop the daemon in the copied home, and start it in a new home with only its config.toml"
+"""Advice shown when two daemons run with the same key because a home was copied."""
 
 
 SHOWN_MAX = 10
-"""Of one kind of problem."""
+"""Maximum number of problems of one kind that are listed."""
 
 
 def problems_at_start(context: DaemonContext) -> Iterator[Problem]:
+    """Yield the problems known at startup: lost listen addresses and unreadable store rows."""
     yield from context.listeners.problems
     if keys := context.node.set_aside:
-        message = f"unreadable rows of the store are set aside ({len(keys)}): {', '.join(keys[:3])}"
+        message = f"unreadable store rows were set aside ({len(keys)}): {', '.join(keys[:3])}"
         query = f"DELETE FROM rows WHERE key LIKE '{SET_ASIDE_ROW}%'"
-        advice = f'daemon.log says why. To drop them, stop, and: sqlite3 {STORE} "{query}"'
+        advice = (
+            "see daemon.log for the cause. To delete them, stop the daemon and run: "
+            f'sqlite3 {STORE} "{query}"'
+        )
         yield Problem("row-set-aside", message, advice)
 
 
 def store_problem(context: DaemonContext) -> Problem | None:
+    """Return a problem if the disk is full or the store is locked, or None if it is writable."""
     try:
         context.check_store()
     except MeshError as error:
-        return Problem(error.code, error.message, "new letters and jobs are refused until then")
+        advice = "new letters and jobs are refused until this is fixed"
+        return Problem(error.code, error.message, advice)
     return None
 
 
 def _refused_messages(context: DaemonContext) -> Iterator[Problem]:
+    """Yield a problem for each of the nodes that have sent the most undecodable messages."""
     counts = context.node.refusals.by_author
     for author in sorted(counts, key=lambda node: -counts[node].messages)[:SHOWN_MAX]:
         messages, code, reason, at = counts[author]
         message = (
-            f"{messages:,} of {context.names.name_of(author)} refused; the last at "
+            f"{messages:,} from {context.names.name_of(author)} refused; the last at "
             f"{format_time(at)}: {reason} [{code}]"
         )
-        advice = "harmless while the two run different releases; otherwise check that node"
+        advice = "this is harmless if that node runs a different release; otherwise check it"
         yield Problem("messages-refused", f"unreadable messages: {message}", advice)
 
 
 def _full_ports(context: DaemonContext) -> Iterator[Problem]:
+    """Yield a problem for each mailbox port that refuses letters because it is full."""
     mailbox = context.node.letters.mailbox
     unread = mailbox.ports()
     for port in list(mailbox.refusing)[:SHOWN_MAX]:
-        message = f"letters to port {port!r} are refused: {unread.get(port, 0):,} wait there unread"
+        message = f"port {port!r} is full and refuses letters: {unread.get(port, 0):,} are unread"
         yield Problem("mailbox-full", message, f"read them: meshd recv --port {shlex.quote(port)}")
 
 
 def problems_of(context: DaemonContext, events: EventLog) -> Iterator[Problem]:
+    """Yield all current problems of a daemon, as listed by `meshd status` and `meshd doctor`."""
     yield from problems_at_start(context)
     if problem := store_problem(context):
         yield problem
@@ -83,14 +96,17 @@ def problems_of(context: DaemonContext, events: EventLog) -> Iterator[Problem]:
 
 
 def clock_mismatch(context: DaemonContext, neighbour: Neighbour) -> Problem | None:
-    """Whether --epoch or --speed set it apart from us. A wrong UTC is `doctor`'s own check."""
+    """Return a problem if a neighbour's `--epoch` or `--speed` differs from ours, else None.
+
+    A system clock that is merely wrong is detected separately, by `meshd doctor`.
+    """
     ours = context.node.config.instance
     theirs = neighbour.instance
     name = context.names.name_of(neighbour.node)
     if ours is None:
         return None
     advice = f"restart {name} {_flags_for(ours)}"
-    if theirs is None:  # release 0.1.0 does not show its clock
+    if theirs is None:  # release 0.1.0 does not send its clock settings
         differs = abs(neighbour.ahead_ns) > FUTURE_MAX_NS
         advice += ", or else set the clocks of both machines"
     else:
@@ -98,13 +114,14 @@ def clock_mismatch(context: DaemonContext, neighbour: Neighbour) -> Problem | No
         differs = ours.speed != theirs.speed or abs(apart_ns) > EDGE_NS
         advice = f"to join its mesh, restart this daemon {_flags_for(theirs)}; or {advice}"
     message = (
-        f"{name} has another mission clock, {abs(neighbour.ahead_ns) / SECOND:,.0f} s from this "
-        "one when they linked: routes and jobs between them can fail"
+        f"{name} has a different mission clock, {abs(neighbour.ahead_ns) / SECOND:,.0f} s off when "
+        "the link came up: routes and jobs between the two nodes can fail"
     )
     return Problem("clock-mismatch", message, advice) if differs else None
 
 
 def _flags_for(clock: Instance) -> str:
+    """Describe the `meshd up` flags that reproduce a mission clock, for use in advice."""
     if not clock.anchor:
         return "without --epoch and --speed"
     return f"with --epoch {format_epoch(clock.epoch, clock.anchor)} --speed {clock.speed:.15g}"

@@ -1,4 +1,4 @@
-"""Whom one daemon trusts: read from its configuration, checked before it starts, and shown."""
+"""A daemon's trust settings: loading them, checking them at startup, and checking capabilities."""
 
 from __future__ import annotations
 
@@ -22,7 +22,11 @@ from protocols.types import Instant, NodeId
 
 
 def read_trust_policy(config: Config, home: Path) -> TrustPolicy:
-    """Raises InputError "bad-trust", "bad-certificate" or "unreadable-file"."""
+    """Load the trusted operators and this node's certificate from the configured files.
+
+    Raises:
+        InputError: "bad-trust", "bad-certificate" or "unreadable-file" if a file is unusable.
+    """
     own = Path(config.certificate).expanduser() if config.certificate else home / CERTIFICATE
     return read_trust(config.trust, own if config.certificate or own.exists() else None)
 
@@ -30,10 +34,17 @@ def read_trust_policy(config: Config, home: Path) -> TrustPolicy:
 def check_policy(
     policy: TrustPolicy, me: NodeId, site: str, verifier: Verifier, now: Instant
 ) -> None:
-    """Raises MeshError, saying what to do, when no other node would believe this one."""
+    """Check that other nodes would accept this node's certificate. An open mesh needs none.
+
+    Raises:
+        MeshError: If the certificate is missing, untrusted, not valid at `now`, or for another
+            site. The message gives the command that issues a new one.
+    """
     if policy.open:
         return
-    how = f"ask an operator for: meshd operator sign {me}" + (f" --site {site!r}" if site else "")
+    how = f"ask an operator to run: meshd operator sign {me}" + (
+        f" --site {site!r}" if site else ""
+    )
     try:
         certificate = verify_certificate(policy.certificate, me, policy, verifier)
     except ProtocolError as error:
@@ -46,7 +57,11 @@ def check_policy(
 
 
 def check_satellite_owners(policy: TrustPolicy, plan_source: PlanSource | None) -> None:
-    """Raises InputError "bad-trust" where two operators claim one satellite of the sky."""
+    """Check that no satellite of the constellation is claimed by more than one operator.
+
+    Raises:
+        InputError: "bad-trust" if the name patterns of two operators match the same satellite.
+    """
     if plan_source is None or len(policy.operators) < 2:
         return
     for name in plan_source.sky.names:
@@ -57,24 +72,36 @@ def check_satellite_owners(policy: TrustPolicy, plan_source: PlanSource | None) 
 
 
 def bootstrap_of(config: Config) -> tuple[tuple[NodeId, str], ...]:
-    """Raises InputError "bad-address" or "address-without-id"."""
+    """Parse the configured bootstrap addresses into pairs of node id and address.
+
+    Raises:
+        InputError: "bad-address" or "address-without-id" if an address is invalid.
+    """
     return tuple(validate_address(address) for address in config.bootstrap)
 
 
 def read_capability(context: DaemonContext, token: str) -> Capability:
-    """A capability of an operator trusted here. Raises the codes of `Capability.read`."""
+    """Parse a capability token and verify that an operator trusted by this node signed it.
+
+    Raises:
+        MeshError: If the token is missing or invalid; see `Capability.read`.
+    """
     operators = tuple(operator.id for operator in context.node.trust.policy.operators)
     return Capability.read(token, operators)
 
 
 def check_api_access(context: DaemonContext, token: str, operation: Permission) -> None:
-    """Raises the codes of `Capability` unless one permits this use of the control API."""
+    """Check that a bearer token permits an operation on the daemon's TCP API.
+
+    Raises:
+        MeshError: If the token is missing, invalid or expired, or does not grant the permission.
+    """
     request = AccessRequest(operation, NodeId(""))
     read_capability(context, token).check(request, 0, context.clock.now())
 
 
 def trust_status(trust: Trust) -> TrustStatus:
-    """Whom a node trusts, and what it is certified as."""
+    """Summarise a node's trusted operators, own certificate and known revocations."""
     policy = trust.policy
     shown = None
     if policy.certificate is not None:
@@ -102,4 +129,4 @@ def trust_status(trust: Trust) -> TrustStatus:
 def _span(certificate: Certificate) -> str:
     begin = format_time(certificate.not_before)
     end = format_time(certificate.not_after)
-    return f"holds from {begin} until {end}"
+    return f"is valid only from {begin} until {end}"

@@ -1,4 +1,7 @@
-"""The end of a daemon: it drains, and says that it leaves, so that no node waits for it."""
+"""Graceful shutdown: the daemon drains its work and announces that it is leaving the mesh.
+
+Other nodes then carry on at once instead of waiting for a timeout.
+"""
 
 from __future__ import annotations
 
@@ -11,14 +14,19 @@ from meshd.jobs.shard_runner import RunState
 from protocols.types import SECOND
 
 DRAIN_S = 10.0
-"""What shards that run, results that are fetched and packets on their way may take to end."""
+"""Maximum real time that a drain waits for running shards, result transfers and packets
+in flight.
+"""
 
 GOODBYE_S = 0.3
-"""How long the news that it leaves has to get out: gossip gathers for 20 to 100 ms."""
+"""Time allowed for a stopping daemon's last announcements to be sent.
+
+It exceeds the 20 to 100 ms for which gossip batches statements.
+"""
 
 
 class Shutdown:
-    """Drains one daemon within a bounded time, and tells the mesh that it leaves."""
+    """The handlers that drain a daemon within a bounded time and make it leave the mesh."""
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
@@ -27,17 +35,21 @@ class Shutdown:
         self._node = context.node
 
     def stop(self) -> StopAnswer:
-        """Promise to stop; `begin` does it."""
+        """Acknowledge a request to stop. `begin` starts the shutdown once the response is sent."""
         return StopAnswer(stopping=True)
 
     async def begin(self) -> None:
-        """Have the daemon leave, and end."""
+        """Start the daemon's graceful shutdown, without waiting for it to finish."""
         self._context.stop()
 
     async def drain(self) -> DrainAnswer:
-        """Take nothing more on, wait for what ends soon, and give back the rest; what is left."""
+        """Stop accepting work, wait up to `DRAIN_S` for current work, and hand back the rest.
+
+        Returns:
+            The numbers of shards and packets that this node still holds.
+        """
         until = self._clock.now() + round(DRAIN_S * SECOND * self._clock.speed)
-        with trio.move_on_after(DRAIN_S):  # also where the disk hangs
+        with trio.move_on_after(DRAIN_S):  # bounds the wait even if the disk hangs
             await self._driver.submit(Draining(until))
             await self._driver.wait_until(lambda: not self._is_busy())
         with trio.move_on_after(GOODBYE_S):
@@ -47,14 +59,16 @@ class Shutdown:
         return DrainAnswer(shards=len(shards), packets=len(packets))
 
     async def leave(self) -> None:
-        """Drain, and tell the others that this is no crash."""
+        """Drain, then announce the departure so that other nodes do not take it for a crash."""
         await self.drain()
         self._driver.post(Leaving())
         if self._node.neighbours.view():
             await trio.sleep(GOODBYE_S)
 
     def _is_busy(self) -> bool:
-        """Whether something here may soon have ended: a shard, or a packet that was sent on."""
+        """Return whether a drain should keep waiting for a shard, its result or a packet
+        in flight.
+        """
         states = (run.state for _, run in self._node.scheduler.runner.view())
         on_its_way = any(custody.sent_to is not None for custody in self._node.forwarder.view())
         return on_its_way or any(state in (RunState.RUNNING, RunState.DONE) for state in states)

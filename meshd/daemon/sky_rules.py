@@ -1,8 +1,10 @@
-"""How the daemons of a mesh come to plan by the same set of rules (`meshd/sky/rules.py`).
+"""Agreement among the daemons of a mesh on the version of the sky rules that they plan with.
 
-Each publishes in its presence from when it uses rules 2. While any member knows only rules 1, all
-use those. Afterwards each proposes an instant, and the earliest counts. A new home begins with
-rules 2 ("since 0"), a home of release 0.1.0 with rules 1.
+The sky rules (`meshd/sky/rules.py`) determine how element files become a constellation and its
+links. Release 0.1.0 knows only version 1. While any member lacks version 2, all members use version
+1. Once all support it, each daemon proposes a switchover instant in its presence record, and the
+earliest proposal wins. A new home starts on version 2 (written as "since 0"), and a home left by
+release 0.1.0 starts on version 1.
 """
 
 from __future__ import annotations
@@ -26,21 +28,39 @@ from protocols.features import ACCELERATOR, NODE_FEATURES, SKY_RULES_2, STREAMS,
 from protocols.types import SECOND, Instant
 
 STATE = "sky-rules"
+"""Name of the file in the daemon's home that stores the agreed switchover to sky rules 2."""
+
 REVIEW_S = 0.5
+"""Interval at which a daemon rechecks which sky rules the other members support."""
 
 _SINCE = re.compile(re.escape(SKY_RULES_2) + r"@([0-8]?[0-9]{1,9})")
+"""Pattern of the presence feature that gives a node's switchover to sky rules 2, in Unix
+seconds.
+"""
 
 
 def agreed_since(
     own: Instant | None, others: Iterable[tuple[str, ...]], now: Instant
 ) -> Instant | None:
-    """From when rules 2 count, by the features of the other members; None: not yet."""
+    """Return the instant at which the mesh switches to version 2 of the sky rules.
+
+    Args:
+        own: This node's current value for that instant, or None if it has none.
+        others: The features that each of the other members advertises.
+        now: The current mission time.
+
+    Returns:
+        None if some member does not support version 2. Otherwise the earliest nonzero instant that
+            any node has published; failing that, 0 if some node has always used version 2, or else
+            a new proposal at the second tick from now.
+    """
     published = {own}
     for features in dict.fromkeys(others):
         if SKY_RULES_2 not in features:
             return None
         published.update(map(_since_in, features))
-    proposal = 0 if 0 in published else (now // TICK_NS + 2) * TICK_NS  # time for gossip and plans
+    # Leave at least one whole tick for the proposal to spread and for new plans to be built.
+    proposal = 0 if 0 in published else (now // TICK_NS + 2) * TICK_NS
     return min(filter(None, published), default=proposal)
 
 
@@ -54,12 +74,17 @@ def _feature(since: Instant) -> str:
 
 
 def features_with(source: PlanSource | None, accelerators: Iterable[str]) -> tuple[str, ...]:
+    """Return the features that a daemon advertises, including its sky rules and accelerators."""
     offered = (ACCELERATOR + name for name in accelerators)
     return (*_features_by_rules(source), STREAMS, *offered)
 
 
 def _features_by_rules(source: PlanSource | None) -> tuple[str, ...]:
-    """Those of a node. One with `--link rules=1` keeps its mesh at rules 1."""
+    """Return the basic node features, adjusted for the sky rules that this node supports.
+
+    A node started with `--link rules=1` does not advertise version 2, which keeps its whole mesh on
+    version 1.
+    """
     if source is not None and source.policy.rules == 1:
         return tuple(name for name in NODE_FEATURES if name != SKY_RULES_2)
     if source is None or source.first_rules is None or source.updates.rules_since is None:
@@ -68,7 +93,11 @@ def _features_by_rules(source: PlanSource | None) -> tuple[str, ...]:
 
 
 def restore_since(home: Path) -> Instant | None:
-    """What a home had agreed on. Call it before its store is opened."""
+    """Return the saved instant of the switchover to sky rules 2, or None if none was agreed.
+
+    A new home gets 0. Call this before opening the store, because a home counts as new if it has no
+    store.
+    """
     if not (home / STORE).exists():
         _save(home, 0)
         return 0
@@ -78,12 +107,15 @@ def restore_since(home: Path) -> Instant | None:
 
 
 def _save(home: Path, since: Instant | None) -> None:
-    with suppress(MeshError):  # a full disk: the other members know it too
+    with suppress(MeshError):  # if the disk is full, gossip restores the value after a restart
         write_atomically(home / STATE, b"" if since is None else _feature(since).encode())
 
 
 async def follow_sky_rules(context: DaemonContext) -> None:
-    """Until cancelled, where the rules make a difference to this daemon's sky."""
+    """Keep this daemon's version of the sky rules in agreement with the mesh, until cancelled.
+
+    The task returns at once if both versions give the same constellation and links.
+    """
     source = context.plan_source
     node = context.node
     last = None
@@ -115,9 +147,10 @@ async def follow_sky_rules(context: DaemonContext) -> None:
 
 
 def describe_rules(source: PlanSource, now: Instant) -> str:
+    """Describe the version of the sky rules in effect and any planned switch, for the status."""
     since = source.updates.rules_since if source.first_rules else 0
     if since is None:
-        return "rules 1, while some member knows no others"
+        return "rules 1, because some member does not support rules 2"
     return (
         f"rules 1, and 2 from {format_time(since)}"
         if now < since

@@ -1,4 +1,4 @@
-"""One daemon as a process of its own: started, logged, watched by systemd, and ended gracefully."""
+"""The process that `meshd up` runs: one daemon with signal handling, a log and systemd support."""
 
 from __future__ import annotations
 
@@ -35,31 +35,45 @@ if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
 OnStarted = Callable[[JsonObject], None]
+"""A callback that receives the daemon's identity, as JSON, once the daemon is ready."""
+
 Tell = Callable[[str], None]
+"""A callback that shows one line of text to the user."""
 
 START_STALL_S = 120
-"""How long systemd is to wait for a start after each sign of progress."""
+"""Time by which systemd's start timeout is extended after each progress message."""
 
 CLOCK_WAIT_S = 60
+"""Maximum time that `--wait-for-clock` waits for the system clock to be synchronised."""
+
 RETRY_S = 30.0
+"""Delay between restart attempts when a clock reset has made the certificate not yet valid."""
 
 NO_FILES_S = 60.0
-"""Between two warnings that no file descriptor is left."""
+"""Minimum interval between warnings that the process has run out of file descriptors."""
 
 NEW_OBJECTS = 20_000
-"""After so many more objects the collector looks through the young ones."""
+"""Net number of allocations that triggers a garbage collection of the youngest generation."""
 
 COLLECTIONS = 20
-"""Of young objects before older ones are looked through; and of those before all are."""
+"""Number of garbage collections of one generation that trigger a collection of the next."""
 
 
 def run_daemon(
     home: Path, config: Config, started: OnStarted, tell: Tell, wait_for_clock: bool = False
 ) -> None:
-    """Live until SIGINT, SIGTERM or `meshd down`. Raises MeshError when it cannot.
+    """Run a daemon in this process until SIGINT, SIGTERM or `meshd down`.
 
-    `started` gets the daemon's identity once its control socket answers; `tell` gets lines for
-    people. After the first signal a second one kills.
+    The first signal starts a graceful shutdown and a second one kills the process. If the system
+    clock is set back by over a minute, the node is restarted from its store.
+
+    Args:
+        started: Called with the daemon's identity once its control socket answers.
+        tell: Called with each progress message or warning for the user.
+        wait_for_clock: Whether to wait for the system clock to be synchronised before starting.
+
+    Raises:
+        MeshError: If the daemon cannot start or cannot continue.
     """
 
     tell = partial(_tell_if_possible, tell)
@@ -70,7 +84,7 @@ def run_daemon(
 
     with _ending_on_sigterm():
         if config.constellation or config.catalog:
-            from meshd.adapters.compiler import compile_kernels  # with numba
+            from meshd.adapters.compiler import compile_kernels  # deferred: it imports numba
             from meshd.routing.warm_up import load_compiled
 
             compile_kernels(report)
@@ -85,10 +99,10 @@ def run_daemon(
         except BaseExceptionGroup as group:
             error = first_error(group)
             if isinstance(error, ClockSetBack):
-                report(f"the clock was set back by {error.seconds} s: starting anew from the store")
+                report(f"the clock was set back by {error.seconds} s: restarting from the store")
                 reset = Note("clock-reset", {"seconds": error.seconds})
             elif reset and isinstance(error, MeshError) and error.code == "certificate-not-yet":
-                report(f"process {os.getpid()} waits: by the clock, its certificate has not begun")
+                report(f"process {os.getpid()} is waiting: its certificate is not valid yet")
                 with _ending_on_sigterm():
                     time.sleep(RETRY_S)
             else:
@@ -102,7 +116,10 @@ def _tell_if_possible(tell: Tell, line: str) -> None:
 
 @contextmanager
 def _ending_on_sigterm() -> Iterator[None]:
-    """Outside trio's loop. Process 1 of a container ignores a signal that has no handler."""
+    """Make SIGTERM exit the process while trio's event loop is not running.
+
+    A handler is needed because PID 1 in a container ignores signals that have none.
+    """
     before = signal.signal(signal.SIGTERM, lambda *_: sys.exit())
     try:
         yield
@@ -111,7 +128,10 @@ def _ending_on_sigterm() -> Iterator[None]:
 
 
 def await_synchronised_clock(report: Tell) -> None:
-    """A unit of a user cannot wait for time-sync.target, so its daemon does."""
+    """Block until the kernel reports a synchronised clock, for at most `CLOCK_WAIT_S`.
+
+    The daemon has to do this itself because a systemd user unit cannot wait for time-sync.target.
+    """
     if is_synchronised():
         return
     report(f"waiting until the clock is synchronised, {CLOCK_WAIT_S} s at most")
@@ -122,13 +142,17 @@ def await_synchronised_clock(report: Tell) -> None:
             return
         if waited_s == CLOCK_WAIT_S // 2:
             report(f"waiting for the clock: {CLOCK_WAIT_S - waited_s} s more")
-    report("warning: the clock is not synchronised (NTP); starting all the same")
+    report("warning: the clock is not synchronised (NTP); starting anyway")
 
 
 async def _main(
     home: Path, config: Config, started: OnStarted, tell: Tell, reset: Note | None
 ) -> None:
-    """One life of the node; `reset` says why the last one ended."""
+    """Create a daemon and run it until it stops.
+
+    `reset` is the "clock-reset" note to report if this is a restart after the clock was set back,
+    and None on the first start.
+    """
     shared = replace(DaemonEnvironment.for_config(config), standalone=True)
     with working("meshd: reading the sky"):
         daemon = Daemon(home, config, shared)
@@ -137,10 +161,10 @@ async def _main(
     if (home / STORE).exists() and not (home / "identity.key").exists():
         tell(
             f"meshd: warning: {home / 'identity.key'} is missing: this daemon gets a new id, and "
-            "nothing that is sent to the old one arrives. To undo it, stop and restore the key"
+            "receives nothing sent to the old id. To undo this, stop the daemon and restore the key"
         )
     if config.upsets:
-        tell("meshd: warning: this daemon is to put out wrong results now and then (--upsets)")
+        tell("meshd: warning: this daemon deliberately corrupts some results (--upsets)")
     async with trio.open_nursery() as nursery:
         await nursery.start(_stop_on_signal, daemon, tell)
         await nursery.start(shared.pool.run)
@@ -165,13 +189,13 @@ async def _live(
     *,
     task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """The daemon's life; tasks that only watch it end with it."""
+    """Run the daemon, then cancel `scope` to end the tasks that only observe it."""
     await daemon.run(task_status=task_status)
     scope.cancel()
 
 
 async def _log(daemon: Daemon) -> None:
-    """Write down what happens to links and jobs, and what goes wrong, from the start on."""
+    """Write link events, job events and errors to the log file, including those from startup."""
     file = LogFile(daemon.home, json=daemon.config.log_json)
     async for row in daemon.api.events.read(FollowRequest("yes"), for_log=True):
         file.write(row)
@@ -180,17 +204,21 @@ async def _log(daemon: Daemon) -> None:
 async def _stop_on_signal(
     daemon: Daemon, tell: Tell, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED
 ) -> None:
+    """Stop the daemon gracefully on the first SIGINT or SIGTERM, and leave the next unhandled."""
     with trio.open_signal_receiver(signal.SIGINT, signal.SIGTERM) as signals:
         task_status.started()
         async for number in signals:
-            tell(f"{signal.Signals(number).name}: stopping; once more to kill")
+            tell(f"{signal.Signals(number).name}: stopping; send the signal again to kill")
             break
     notify_systemd("STOPPING=1")
     daemon.stop()
 
 
 class _NoFilesWarning(logging.Filter):
-    """One line a minute instead of trio's traceback for each try to accept without a descriptor."""
+    """A log filter that rate-limits trio's errors about running out of file descriptors.
+
+    It replaces the traceback for each failed `accept` with at most one line per minute.
+    """
 
     def __init__(self, tell: Tell) -> None:
         super().__init__()
@@ -200,13 +228,13 @@ class _NoFilesWarning(logging.Filter):
     def filter(self, record: logging.LogRecord) -> bool:
         if record.created >= self._last_at + NO_FILES_S:
             self._last_at = record.created
-            advice = "end some clients, or raise the limit (ulimit -n, LimitNOFILE=)"
-            self._tell(f"meshd: no file descriptor is left to accept with; {advice} [no-files]")
+            advice = "close some clients, or raise the limit (ulimit -n, LimitNOFILE=)"
+            self._tell(f"meshd: no file descriptor is left for connections; {advice} [no-files]")
         return False
 
 
 def notify_systemd(state: str) -> None:
-    """Send a state such as "READY=1" if systemd has started this process (sd_notify)."""
+    """Send a state such as "READY=1" to systemd (sd_notify), if systemd started this process."""
     path = os.environ.get("NOTIFY_SOCKET", "")
     if not path:
         return
@@ -216,19 +244,19 @@ def notify_systemd(state: str) -> None:
 
 
 def freeze_garbage() -> None:
-    """Call it when what a process needs is loaded and its daemons are up.
+    """Exclude all existing objects from future garbage collections, to keep pauses short.
 
-    A full collection looks through all that lives, a third of a second where many daemons do, and
-    their timers wait: what is there now is not looked through again.
+    Call this once the process has loaded everything and its daemons are up. A full collection scans
+    every live object, which delays timers by a third of a second in a process with many daemons.
     """
-    gc.unfreeze()  # what an earlier start has left
+    gc.unfreeze()  # let the garbage of an earlier start be collected
     gc.collect()
     gc.freeze()
     gc.set_threshold(NEW_OBJECTS, COLLECTIONS, COLLECTIONS)
 
 
 def first_error(group: BaseExceptionGroup[BaseException]) -> BaseException:
-    """The error a person can act on, out of what a tree of tasks raised."""
+    """Pick the exception to show to the user from a nested group, preferring a `MeshError`."""
     refusals, rest = group.split(MeshError)
     error: BaseException = refusals if refusals is not None else rest or group
     while isinstance(error, BaseExceptionGroup):

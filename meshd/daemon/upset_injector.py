@@ -1,6 +1,7 @@
-"""Single event upsets for experiments: a bit of a real worker's result is changed now and then.
+"""Injection of single event upsets (radiation bit flips) into real shard outputs, for experiments.
 
-The file stays whole: of arrays a number is changed, as if it had come out of the computation so.
+An output that holds arrays stays a valid file: the bit is flipped inside one of its numbers, as if
+the computation itself had gone wrong.
 """
 
 from __future__ import annotations
@@ -21,25 +22,41 @@ from meshd.workers.child.sketch import sketch_of
 from protocols.errors import MeshError
 
 NUMBERS = "biufc"
+"""The NumPy dtype kinds in which a bit may be flipped: boolean, integer, float and complex."""
 
 
 def upset_strength(router: Router, site: str, clock: ClockPort) -> float:
-    """How much oftener than in a quiet low orbit upsets come where a node is now."""
+    """Return the upset rate at a site's current position, relative to a quiet low Earth orbit.
+
+    The result is 1.0 if there is no contact plan or the node has no site.
+    """
     plan = router.plan
     return upset_rate_factor(plan, plan.index_of(site), clock.now()) if plan and site else 1.0
 
 
 class UpsetInjector:
-    """Called with each output and how its run ended (`workers.pool.ShardExecutor`)."""
+    """A hook that `ShardExecutor` calls on each shard output, and that sometimes flips a
+    bit in it.
+    """
 
     def __init__(self, per_h: float, strength: Callable[[], float], rng: Random) -> None:
-        """`per_h` upsets in an hour of computing in a quiet low orbit, `strength` times as many
-        where the node is now."""
+        """Set the rate of upsets.
+
+        Args:
+            per_h: Mean number of upsets per hour of computing in a quiet low Earth orbit.
+            strength: Returns the factor by which that rate is multiplied at the node's position.
+            rng: Decides which runs are hit and which bit is flipped.
+        """
         self._per_h = per_h
         self._strength = strength
         self.rng = rng
 
     def __call__(self, output: Path, finished: ShardFinished) -> ShardFinished:
+        """Flip a bit of `output` with a probability that grows with the shard's run time.
+
+        Returns:
+            The `finished` event, with its sketch recomputed if the output was changed.
+        """
         if self.rng.random() >= upset_probability(self._per_h * self._strength(), finished.wall_ns):
             return finished
         flip(output, self.rng)
@@ -49,7 +66,7 @@ class UpsetInjector:
 
 
 def flip(output: Path, rng: Random) -> None:
-    """Change one bit of a file; where it holds arrays, of one of their numbers."""
+    """Flip one random bit of a file. In a file of arrays, flip a bit of one numeric element."""
     try:
         content = arrays.read(output)
     except MeshError:

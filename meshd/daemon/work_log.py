@@ -1,4 +1,4 @@
-"""Keeps the history of shards of one daemon: of the jobs that it leads, and those that it runs."""
+"""The history of shard runs that a daemon's dashboard draws as a timeline."""
 
 from __future__ import annotations
 
@@ -11,16 +11,21 @@ from protocols.types import SECOND
 
 
 class WorkLog:
-    """The driver calls it for each step: a subscription would lose some of a large job."""
+    """A record of the shards of the jobs that this node coordinates and of the shards that it runs.
+
+    The driver calls `on_step` directly, because a subscription would drop steps of a large job.
+    """
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
         self._scheduler = context.node.scheduler
         self._history = ShardHistory()
         self._guests: set[str] = set()
+        """Ids of the runs in progress on this node whose jobs another node coordinates."""
         self._is_restored = False
 
     def on_step(self, step: WorkStep) -> None:
+        """Add a job report, or the start or end of a local shard run, to the history."""
         history = self._history
         now_s = self._context.clock.now() / SECOND
         led = self._scheduler.coordinator.store.jobs
@@ -48,7 +53,9 @@ class WorkLog:
             )
 
     def history(self) -> ShardHistory:
-        """With the shards from before this start, by their receipts."""
+        """Return the shard history. The first call adds runs from before startup, using
+        receipts.
+        """
         for view in () if self._is_restored else self._scheduler.jobs():
             if view.row.submitted_at >= self._context.started_at:
                 continue

@@ -1,5 +1,6 @@
-"""The page, and how it is served. `web/` is its source, `make page` builds `page.html` of it.
+"""The web dashboard and its server. `make page` builds `page.html` from the source in `web/`.
 
-`server.py` puts it in front of an API: a daemon's own, one on another machine (`proxy.py`), or that
-of a finished run. What it draws is in `meshd/scene`.
+`server.py` serves the page in front of an API, which may be that of the local daemon, of a daemon
+on another machine (`proxy.py`), or of a finished simulation run. The data that the page draws is
+defined in `meshd/scene`.
 """

@@ -1,6 +1,7 @@
-"""Job files from a browser, and results for it: by `meshd job`, in a process of its own.
+"""The dashboard's operations for submitting job files and downloading results.
 
-So they are read exactly as on the command line, and no model is loaded in a daemon.
+Both run `meshd job` in a subprocess. Job files are therefore read exactly as on the command line,
+and no model is loaded into the daemon's process.
 """
 
 from __future__ import annotations
@@ -20,13 +21,17 @@ from protocols.errors import InputError
 
 
 class UploadedJob(Request, frozen=True):
-    """The blob of each file by its relative path, and the path of the job file among them."""
+    """A request to submit a job whose files the browser has already uploaded as blobs."""
 
     job: str
+    """The relative path of the job file, which must be a key of `files`."""
     files: dict[str, str]
+    """The CID of each uploaded file, by relative path."""
 
 
 def job_operations(client: Client) -> tuple[Operation, ...]:
+    """Return the HTTP operations that submit job files and download results through `client`."""
+
     async def submit(request: UploadedJob) -> JsonObject:
         with tempfile.TemporaryDirectory(prefix="meshd-") as folder:
             await trio.to_thread.run_sync(_unpack, client, request, Path(folder))
@@ -44,6 +49,9 @@ def job_operations(client: Client) -> tuple[Operation, ...]:
 
 
 def _unpack(client: Client, request: UploadedJob, folder: Path) -> None:
+    """Copy the uploaded blobs into `folder` under their relative paths, which must stay
+    inside it.
+    """
     if request.job not in request.files:
         raise InputError("bad-request", f"{request.job!r} is not among the files")
     for name, cid in request.files.items():
@@ -54,12 +62,17 @@ def _unpack(client: Client, request: UploadedJob, folder: Path) -> None:
             with path.open("xb") as file:
                 file.writelines(client.blob_chunks(cid))
         except (OSError, ValueError) as error:
-            raise InputError("bad-request", f"cannot take the file {name!r}: {error}") from None
+            raise InputError("bad-request", f"cannot unpack the file {name!r}: {error}") from None
 
 
 async def _meshd_job(client: Client, command: str, *words: str, folder: str | None = None) -> bytes:
+    """Run a `meshd job` subcommand against the client's daemon and return its standard output.
+
+    Raises:
+        InputError: "bad-job", with the command's error message, if the command fails.
+    """
     home = () if client.remote else ("--home", str(client.home.absolute()))
-    # -P: no uploaded file is imported as a module.
+    # -P keeps the working directory off sys.path, so no uploaded file can be imported.
     line = [sys.executable, "-P", "-m", "meshd.cli", "job", command, *home, *words]
     run = await trio.run_process(
         line, cwd=folder, capture_stdout=True, capture_stderr=True, check=False

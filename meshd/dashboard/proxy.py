@@ -1,4 +1,6 @@
-"""The API of a daemon on another machine, passed on under the capability of this user."""
+"""A reverse proxy through which the dashboard reaches a remote daemon with the user's
+capability.
+"""
 
 from __future__ import annotations
 
@@ -15,6 +17,8 @@ from protocols.errors import MeshError
 
 
 def proxy_app(client: Client) -> Starlette:
+    """Return an app that forwards `/v1` requests through `client` and also accepts job files."""
+
     async def forward(request: Request) -> Response:
         path = b"?".join((request.scope["raw_path"], request.scope["query_string"])).decode()
         question = request.method, path, await request.body()
@@ -27,7 +31,11 @@ def proxy_app(client: Client) -> Starlette:
 
 
 def may_manage(client: Client) -> bool:
-    """Tried with a request that no daemon carries out: the capability is checked before it."""
+    """Return whether the client's capability allows it to change the daemon's state.
+
+    The probe is a POST to a path that supports only GET, so it has no effect. The daemon checks the
+    capability first, which means that only a permitted client gets "bad-method".
+    """
     try:
         client.post("/v1/id")
     except MeshError as error:

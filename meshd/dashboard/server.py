@@ -1,7 +1,8 @@
-"""Serves the page on loopback, and lets those with its token through to an API.
+"""The loopback HTTP server that serves the dashboard and guards its API with bearer tokens.
 
-The token travels behind `#`, which no request carries, and then in a header. There is no cookie:
-a browser would send it to every port of this machine.
+The token reaches the page in the URL fragment, which browsers do not send to servers, and the page
+then sends it in a header. Cookies are avoided because a browser would send them to every port of
+this machine.
 """
 
 from __future__ import annotations
@@ -25,24 +26,44 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp, Receive, Scope, Send
 
 PORT = 7327
-"""Tried first, so that a link works on a colleague's machine as it is."""
+"""Default port of the dashboard; a free port is used if it is taken.
+
+A fixed default lets a dashboard link work unchanged on a colleague's machine.
+"""
 
 
 class PageServer:
-    """One token to look, and one to act. Both end with it."""
+    """An ASGI app that serves the dashboard page and passes authorised requests on to an API.
+
+    It has one read-only token and one token that also allows changes. Both are valid only for the
+    lifetime of this object.
+    """
 
     def __init__(self, api: ASGIApp) -> None:
         self._api = api
         self._read = secrets.token_urlsafe(24)
         self._manage = secrets.token_urlsafe(24)
         self._tickets: deque[tuple[str, str]] = deque(maxlen=16)
-        """Exchanged once for a token: other users can read the command line of a browser."""
+        """Single-use tickets, each paired with the token that it can be exchanged for.
+
+        The browser is launched with a ticket because other users can read its command line.
+        """
         self._ports: list[int] = []
 
     async def open(
         self, nursery: trio.Nursery, port: int | None, read_only: bool
     ) -> DashboardAnswer:
-        """Listen, unless it does. Raises MeshError "cannot-listen"."""
+        """Start listening if necessary, and return dashboard URLs with a token and with a ticket.
+
+        Args:
+            nursery: The nursery in which the HTTP server runs.
+            port: The port to listen on. None reuses the open port, or else tries `PORT` and then
+                any free port.
+            read_only: Whether the URLs grant only read access.
+
+        Raises:
+            MeshError: "cannot-listen" if the requested port cannot be bound.
+        """
         if not self._ports or (port and port not in self._ports):
             try:
                 await self._listen(nursery, PORT if port is None else port)
@@ -73,36 +94,45 @@ class PageServer:
         await app(scope, receive, send)
 
     def _answer(self, request: Request) -> ASGIApp:
+        """Check a request's origin and token, and return the ASGI app that should answer it."""
         path = request.scope["path"]
         if not is_local_origin(request):
             raise MeshError(
-                "foreign-origin", "the dashboard answers its own page on localhost alone"
+                "foreign-origin",
+                "the dashboard only accepts requests from its own page on localhost",
             )
         if (request.method, path) == ("GET", "/"):
             policy = f"{content_policy()}; connect-src 'self'; frame-ancestors 'none'"
             return HTMLResponse(page_html(), headers={"content-security-policy": policy})
         token = self._token(bearer_of(request))
         if request.method != "GET" and token != self._manage:
-            raise MeshError("capability-refused", "this page may look, and change nothing")
+            raise MeshError("capability-refused", "this dashboard was opened read-only")
         if (request.method, path) == ("GET", "/session"):
             session = {"token": token, "may_act": token == self._manage}
             return JSONResponse(session, headers={"cache-control": "no-store"})
         return self._api
 
     def _token(self, shown: str) -> str:
+        """Return the token that a presented token or ticket stands for, using up the ticket."""
         for known, token in ((self._read,) * 2, (self._manage,) * 2, *self._tickets):
             if secrets.compare_digest(known.encode(), shown.encode()):
                 if known != token:
                     self._tickets.remove((known, token))
                 return token
-        message = "this page has no valid token: `meshd dashboard` or `meshsim view` opens it"
+        message = "this page has no valid token: open it with `meshd dashboard` or `meshsim view`"
         raise MeshError("no-capability", message)
 
 
 def serve_page(
     api: ASGIApp, port: int | None, read_only: bool, ready: Callable[[DashboardAnswer], None]
 ) -> None:
-    """In this process, until Ctrl-C. Raises MeshError "cannot-listen"."""
+    """Serve the dashboard for `api` in this process until Ctrl-C.
+
+    `ready` is called with the dashboard's URLs once the server is listening.
+
+    Raises:
+        MeshError: "cannot-listen" if the requested port cannot be bound.
+    """
 
     async def serve() -> None:
         async with trio.open_nursery() as nursery:

@@ -1,4 +1,4 @@
-"""Real daemons in this process, each on loopback TCP with a home of its own."""
+"""Fixtures that run real daemons in the test process, each on loopback TCP with its own home."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests import patience
 
 @dataclass
 class DaemonGroup:
-    """The daemons of a test: starts, kills and links them."""
+    """A helper that starts, kills and links the daemons of one test."""
 
     fleet: DaemonFleet
 
@@ -32,21 +32,22 @@ class DaemonGroup:
         return self.fleet.shared
 
     async def up(self, name: str, config: Config | None = None) -> Daemon:
-        """Start a daemon; a name used before gets its old home back."""
+        """Start a daemon. A name that was used before reuses that daemon's home."""
         return await self.fleet.start(name, config or Config(name=name))
 
     async def kill(self, name: str) -> None:
-        """End a daemon without a goodbye, and wait until its home is free."""
+        """Kill a daemon without a graceful shutdown, and wait until its home is unlocked."""
         self.fleet.kill(name)
         with patience.fail_after(10):
             await self.fleet.wait_ended(name)
 
     def join(self, a: Daemon, b: Daemon) -> None:
+        """Ask `a` to open a standing link to `b`, without waiting for the link."""
         a.driver.post(StandingLinkRequested(b.identity.node_id, b.addresses[0]))
 
 
 async def until(condition: Callable[[], bool], within_s: float = 20.0) -> None:
-    """Wait until the condition holds; a time-out fails the test."""
+    """Poll until the condition is true, and fail the test on timeout."""
     with patience.fail_after(within_s):
         while not condition():  # noqa: ASYNC110 - a view has no event to wait for
             await trio.sleep(0.02)
@@ -54,7 +55,7 @@ async def until(condition: Callable[[], bool], within_s: float = 20.0) -> None:
 
 @asynccontextmanager
 async def open_daemons(config: Config, folder: Path) -> AsyncIterator[DaemonFleet]:
-    """A fleet of daemons with homes below a folder, on the clock of a configuration."""
+    """Open an empty fleet of daemons, with homes in `folder` and the clock set by `config`."""
     shared = DaemonEnvironment.for_config(config)
     async with trio.open_nursery() as nursery, open_fleet(shared, folder) as fleet:
         await nursery.start(shared.pool.run)

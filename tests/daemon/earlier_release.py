@@ -1,6 +1,6 @@
-"""Stores that daemons of earlier releases left on disk.
+"""Store fixtures written by earlier releases, for the upgrade tests.
 
-`python -m tests.daemon.earlier_release VERSION` writes that of a release, once for each.
+Run `python -m tests.daemon.earlier_release VERSION` once per release to write its fixture.
 """
 
 from __future__ import annotations
@@ -20,24 +20,33 @@ from meshd.config import Config
 from tests.daemon.conftest import open_daemons, until
 
 STORES = Path(__file__).parent / "earlier"
+"""Directory with one SQL dump of a daemon's store for each release."""
+
 SEED = bytes(range(32))
+"""Seed of the fixed identity key of the daemon whose store is dumped."""
+
 BOB = Config(name="bob", allow_command=True, epoch="2026-12-18T00:00:00Z")
-"""Its clock starts when the first store was written, so nothing in a store has expired."""
+"""Configuration of the daemon whose store is dumped and restored.
+
+Its clock starts at the time when the first fixture was written, so nothing in a store has expired.
+"""
 BOOTSTRAP_ADDRESS = "/ip4/127.0.0.1/tcp/1/p2p/12D3KooWAsYgiwNUWonytyTWzQ7DCJKrM3AqqYmVQzjABv6TTUrN"
+"""An unreachable bootstrap address that is saved in each store fixture."""
 
 
 def restore(version: str, home: Path) -> None:
-    """Write the home that a daemon of this version left."""
+    """Recreate in `home` the key and store that a daemon of the given release left behind."""
     write_key(home / "identity.key", SEED)
     with closing(sqlite3.connect(home / "store.db")) as store:
         store.executescript((STORES / f"{version}.sql").read_text(encoding="utf-8"))
 
 
 async def _write(version: str, folder: Path) -> None:
-    """Bob has unread mail, a finished job, and a letter for alice, which is down."""
+    """Write a fixture in which bob has unread mail, a finished job and a letter for dead alice."""
     async with open_daemons(BOB, folder) as fleet:
         write_key(fleet.home("bob") / "identity.key", SEED)
-        bob, alice = await fleet.start("bob", BOB), await fleet.start("alice", Config(name="alice"))
+        bob = await fleet.start("bob", BOB)
+        alice = await fleet.start("alice", Config(name="alice"))
         await alice.api.links.connect(ConnectRequest(bob.addresses[0]))
         letter = SendLetterRequest("bob", lifetime_s=86_400.0, wait_s=10.0)
         await alice.api.letters.send(letter, b"for bob")

@@ -1,4 +1,4 @@
-"""Every GET of the API, asked of a live daemon, answers with the type that its handler names."""
+"""Tests that every GET of a live daemon's API returns the type that its handler declares."""
 
 from __future__ import annotations
 
@@ -27,20 +27,25 @@ from sim.drivers.clocks import SimClock
 from sim.drivers.environment import SimulatedEnvironment
 
 CITIES = ("London", "Sydney")
+"""The two ground stations at which the test runs daemons."""
+
 QUERIES = {
     "/v1/route": "from=London&to=Sydney",
     "/v1/region": "place=London",
     "/v1/scene/frame": "at_s=1767229200",
     **dict.fromkeys(("/v1/scene/route", "/v1/scene/pair"), "at_s=1767229200&a=London&b=Sydney"),
 }
+"""The query string for each path that has required parameters."""
+
 NO_ELEMENTS = ("/v1/elements",)
-"""The satellites of this sky are drawn, not observed."""
+"""Paths that return 400 here, because the test's synthetic satellites have no element sets."""
 
 JOB = {"name": "j", "kind": "command", "estimate_s": 0.5, "shards": [{"command": ["true"]}] * 2}
+"""A trivial command job with two shards."""
 
 
 async def answers(clock: SimClock, folder: Path) -> dict[str, httpx.Response]:
-    """Answers of a daemon with a plan, a link, jobs, services, and a letter in transit."""
+    """Return all GET responses of a daemon with a plan, a link, jobs, services and a letter."""
     sky = sky_from_preset("S:1400:86.4:24/3/1", [find_city(name) for name in CITIES])
     start = parse_time("2026-01-01T00:58:00Z")
     plan = build_plan(sky, policy_for(sky), start, start + 10 * MINUTE)
@@ -71,7 +76,8 @@ async def answers(clock: SimClock, folder: Path) -> dict[str, httpx.Response]:
 
 
 async def get_all(daemon: Daemon) -> dict[str, httpx.Response]:
-    (letter,), (blob, *_) = daemon.api.letters.pending(), daemon.api.blobs.all()
+    (letter,) = daemon.api.letters.pending()
+    (blob, *_) = daemon.api.blobs.all()
     ids = {"job": "done", "service": "count", "letter": letter.letter, "cid": blob.cid}
     ids["model"] = "m"
     transport = httpx.ASGITransport(app=control_app(OPERATIONS, daemon.api.bind))

@@ -1,4 +1,4 @@
-"""Crowds of clients, and a store that is full or locked: the daemon says so, and goes on."""
+"""Tests that a daemon reports, and survives, too many clients and a full or locked store."""
 
 from __future__ import annotations
 
@@ -42,7 +42,8 @@ def problems(daemon: Daemon) -> dict[str, str]:
 
 
 async def pair(group: DaemonGroup) -> tuple[Daemon, Daemon]:
-    a, b = await group.up("a"), await group.up("b")
+    a = await group.up("a")
+    b = await group.up("b")
     await a.api.links.connect(ConnectRequest(b.addresses[0]))
     await a.api.letters.send(SendLetterRequest("b", wait_s=60.0), b"first")
     return a, b
@@ -82,7 +83,7 @@ async def test_clients_beyond_the_queue_of_the_socket_wait_their_turn(
 async def test_a_blocked_store_refuses_says_why_and_loses_nothing(
     code: str, group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(driver, "STORE_PATIENCE_S", 0.1)
+    monkeypatch.setattr(driver, "STORE_TIMEOUT_S", 0.1)
     a, b = await pair(group)
     own = b.store._connection
     with closing(sqlite3.connect(b.store.path, isolation_level=None)) as other:
@@ -113,7 +114,8 @@ async def test_a_sender_hears_of_a_full_port(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(quotas, "LANE_LETTERS_MAX", 1)
-    (a, b), warnings = await pair(group), []
+    (a, b) = await pair(group)
+    warnings = []
     async with trio.open_nursery() as nursery:
         nursery.start_soon(partial(AsyncMesh(a.home).send, "b", b"second", warn=warnings.append))
         await until(lambda: bool(warnings))
@@ -127,7 +129,7 @@ async def test_refused_messages_are_counted_by_author(group: DaemonGroup) -> Non
     a, b = await pair(group)
     for port in ("job", "guard", "blob", "letter", "report", "parcel"):
         a.driver.post(PayloadOffered(port, b.identity.node_id, port, b"\x91\xa1x", MINUTE))
-    await until(lambda: "6 of a refused" in problems(b).get("messages-refused", ""))
+    await until(lambda: "6 from a refused" in problems(b).get("messages-refused", ""))
 
 
 async def test_a_blob_that_is_too_large_is_refused_before_it_is_sent(group: DaemonGroup) -> None:

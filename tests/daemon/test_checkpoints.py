@@ -1,4 +1,4 @@
-"""A program that is killed resumes from the state that it saved."""
+"""Tests that a killed program resumes from its last checkpoint."""
 
 from __future__ import annotations
 
@@ -23,6 +23,8 @@ from tests.daemon.conftest import DaemonGroup, until
 from tests.daemon.test_daemon import can_place_on, commands, completed, job_of, submit
 
 STEPS = 60
+"""The number that the test program counts up to."""
+
 COUNT = f"""
 first=$(cat in/state 2>/dev/null || echo 0); step=$first
 while [ $step -lt {STEPS} ]; do
@@ -30,6 +32,7 @@ while [ $step -lt {STEPS} ]; do
 done
 echo "$first $step"
 """
+"""A shell script that counts to `STEPS`, checkpoints each step, and prints its first and last."""
 
 
 @pytest.mark.parametrize("killed", ["worker", "daemon"])
@@ -38,7 +41,8 @@ async def test_a_killed_program_resumes_from_its_checkpoint(
     group: DaemonGroup, killed: str
 ) -> None:
     a = await group.up("a", Config(name="a", slots=0))
-    b, c = await group.up("b", commands("b")), await group.up("c", commands("c"))
+    b = await group.up("b", commands("b"))
+    c = await group.up("c", commands("c"))
     for daemon in (b, c):
         group.join(a, daemon)
         await until(lambda daemon=daemon: can_place_on(a, daemon))
@@ -72,9 +76,9 @@ async def test_only_new_state_is_copied_and_never_through_a_symlink(tmp_path: Pa
         shard, BlobStore(tmp_path / "blobs", 1 << 20), events.append, begun=0.0
     )
     state = tmp_path / "state"
-    await checkpoints.poll(state, 1.0)  # there is none yet
+    await checkpoints.poll(state, 1.0)  # no state file exists yet
     state.write_bytes(b"one")
-    await checkpoints.poll(state, 1.5)  # too soon
+    await checkpoints.poll(state, 1.5)  # the checkpoint interval has not elapsed
     assert events == []
     for now in (2.0, 3.0):
         await checkpoints.poll(state, now)

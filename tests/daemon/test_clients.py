@@ -1,4 +1,4 @@
-"""Clients over libp2p get what the control socket of a daemon would answer, and no more."""
+"""Tests that libp2p clients get the same answers as the control socket gives, and no more."""
 
 from __future__ import annotations
 
@@ -36,10 +36,11 @@ from tests.adapters.test_client_requests import call, chunks
 from tests.daemon.conftest import DaemonGroup
 
 STRANGER = NodeId("12D3KooWStranger")
+"""The peer id of the test client, which is not a member of the mesh."""
 
 
 async def ask(daemon: Daemon, *messages: Any) -> Any:
-    """The single answer to a request on a stream of the daemon."""
+    """Send one request on a libp2p client stream of the daemon and return its only response."""
     blob = isinstance(messages[-1], Get | Chunk)
     async with trio.open_nursery() as nursery:
         protocol = BLOB_PROTOCOL if blob else JOB_PROTOCOL
@@ -67,7 +68,8 @@ async def wait_for_end(daemon: Daemon, job: str) -> State:
 
 
 async def test_a_client_runs_a_model_and_fetches_its_outputs(group: DaemonGroup) -> None:
-    daemon, example = await group.up("a"), load_digits(DIGITS)
+    daemon = await group.up("a")
+    example = load_digits(DIGITS)
     shards = tuple([ShardSpec(await put(daemon, data)) for data in example.inputs()[:3]])
     spec = JobSpec("Digits", "onnx", shards, model=await put(daemon, example.model))
     accepted = await ask(daemon, Submit("digits-1", spec))
@@ -88,7 +90,7 @@ async def test_a_client_runs_a_model_and_fetches_its_outputs(group: DaemonGroup)
     assert np.array_equal(predicted, example.local()[: len(predicted)])
     rest = await ask(daemon, Result(JobId("digits-1"), 2))
     assert rest.outputs == outputs.outputs[2:]
-    # The control API shows the same job, and it is accepted once.
+    # The control API shows the same job, and resubmitting it is idempotent.
     assert daemon.api.jobs.get("digits-1").counts[Phase.DELIVERED] == 3
     assert (await ask(daemon, Submit("digits-1", spec))).status == "completed"
     other = msgspec.structs.replace(spec, name="other")
@@ -108,8 +110,13 @@ async def test_a_daemon_that_accepts_no_jobs_accepts_no_blobs(group: DaemonGroup
 
 
 ABSENT = cid_of(b"not put")
+"""A valid CID of a blob that the daemon does not have."""
+
 MALFORMED = Cid("bafkrei" + "A" * 52)
+"""A string that looks like a CID but is invalid."""
+
 STORED = cid_of(b"here")
+"""The CID of the one blob that the tests put into the daemon's store."""
 
 
 def onnx(**changes: Any) -> JobSpec:
@@ -151,7 +158,8 @@ async def test_a_bad_request_is_refused_with_a_code(
 
 async def test_bytes_beyond_the_end_of_a_blob_are_not_sent(group: DaemonGroup) -> None:
     daemon = await group.up("a")
-    blob, empty = daemon.blobs.put(b"here"), daemon.blobs.put(b"")
+    blob = daemon.blobs.put(b"here")
+    empty = daemon.blobs.put(b"")
     assert await ask(daemon, Get(blob, 2, 100)) == Chunk(blob, 2, 4, b"re")
     assert await ask(daemon, Get(blob, 4, 1)) == Chunk(blob, 4, 4, b"")
     assert await ask(daemon, Get(empty, 0, 1)) == Chunk(empty, 0, 0, b"")

@@ -1,4 +1,4 @@
-"""Daemons on real sockets, disks and worker processes: what must survive, and what is refused."""
+"""Tests of daemons on real sockets, disks and workers: routing, jobs, restarts and refusals."""
 
 from __future__ import annotations
 
@@ -24,10 +24,14 @@ from tests import patience
 from tests.daemon.conftest import DaemonGroup, until
 
 CITIES = RouteEnds("London", "Sydney")
+"""The endpoints of the route queries in these tests."""
+
 EXAMPLE = Path(__file__).parents[2] / "meshd/examples/digits"
+"""Directory of the digit-recognition example, with its model and images."""
 
 
 def commands(name: str, **work: object) -> Config:
+    """Return the configuration of a daemon with two slots that runs command jobs."""
     return Config(name=name, allow_command=True, slots=2, **work)  # type: ignore[arg-type]
 
 
@@ -55,7 +59,7 @@ def reaches(daemon: Daemon, other: Daemon) -> bool:
 
 
 def can_place_on(daemon: Daemon, other: Daemon) -> bool:
-    """Whether it has a beacon of the other that is recent enough to place work there."""
+    """Return whether `daemon` has a route to `other` and a recent load beacon from it."""
     loads = daemon.node.scheduler.loads.view(daemon.shared.clock.now())
     return other.identity.node_id in loads and reaches(daemon, other)
 
@@ -82,7 +86,7 @@ async def test_a_chain_of_standing_links_carries_a_packet(group: DaemonGroup) ->
 
 
 async def test_routes_between_members_cross_no_site_without_a_daemon(group: DaemonGroup) -> None:
-    """Two cities and no satellite between them: the plan has a route, the mesh has none."""
+    """Only the two cities run daemons, so the plan has a route but the mesh has none."""
     sky = {"constellation": "iridium", "stations": ("London", "Sydney")}
     a = await group.up("a", Config(name="a", city="London", **sky))  # type: ignore[arg-type]
     planned = await a.api.routes.route(CITIES, RouteQuery(explain=True))
@@ -101,14 +105,14 @@ async def test_routes_between_members_cross_no_site_without_a_daemon(group: Daem
 async def test_a_slow_route_query_times_out(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its thread ends, and the next query is answered."""
+    """The timed-out query's thread must end, so that the next query can be answered."""
     sky = {"constellation": "iridium", "stations": ("London", "Sydney")}
     a = await group.up("a", Config(name="a", city="London", **sky))  # type: ignore[arg-type]
-    monkeypatch.setattr(routes, "GRANT_S", 0.5)
+    monkeypatch.setattr(routes, "QUERY_TIMEOUT_S", 0.5)
     with pytest.raises(MeshError, match="shorter timeline") as refused:
         await a.api.routes.route(CITIES, RouteQuery(timeline="6h"))
     assert refused.value.code == "time-out"
-    monkeypatch.setattr(routes, "GRANT_S", 60.0)
+    monkeypatch.setattr(routes, "QUERY_TIMEOUT_S", 60.0)
     assert (await a.api.routes.route(CITIES, RouteQuery(by="hops")))["path"]
 
 
@@ -153,7 +157,8 @@ async def test_digits_run_on_the_neighbour(group: DaemonGroup) -> None:
 
 
 async def test_the_rows_of_a_fetch_grow_and_end_with_the_whole_blob(group: DaemonGroup) -> None:
-    a, b = await group.up("a"), await group.up("b")
+    a = await group.up("a")
+    b = await group.up("b")
     group.join(b, a)
     await until(lambda: reaches(a, b) and knows(b, "a"))
     data = bytes(range(256)) * 30_000
@@ -222,7 +227,7 @@ async def test_a_broken_frame_closes_its_own_link_alone(group: DaemonGroup) -> N
         note = await subscription.next()
     assert isinstance(note, Note) and note.fields["node"] == a.identity.node_id
     assert b.node.neighbours.ready_link(c.identity.node_id) is not None
-    # One bad frame costs one link: a dials again.
+    # The bad frame closes only that connection, and `a` reconnects.
     await until(lambda: a.node.neighbours.ready_link(b.identity.node_id) not in (None, link))
 
 

@@ -1,4 +1,4 @@
-"""The trio loop around a node: its limits, and the order of its commits."""
+"""Tests of the driver's event loop: backpressure and the ordering of commits."""
 
 from __future__ import annotations
 
@@ -24,10 +24,14 @@ from sim.engine.random_streams import random_stream
 from tests.daemon.conftest import until
 
 ME = NodeId("me")
+"""The id of the node under test."""
 
 
 class Stub:
-    """A stopped clock, unused links and workers, and a store that records commits."""
+    """A fake for the node's ports, with a frozen clock and a store that records its commits.
+
+    Commits block until `gate` is set. Any use of links or workers fails the test.
+    """
 
     def __init__(self) -> None:
         self.commits: list[list[tuple[str, bytes | None]]] = []
@@ -83,7 +87,9 @@ def ports_of(stub: Stub) -> NodePorts:
 async def test_a_full_inbox_holds_links_back_until_the_node_has_caught_up(
     frame: bytes, capacity: int
 ) -> None:
-    driver, stub, sent = new_driver(), Stub(), 0
+    driver = new_driver()
+    stub = Stub()
+    sent = 0
 
     async def link() -> None:
         nonlocal sent
@@ -105,11 +111,12 @@ async def test_a_full_inbox_holds_links_back_until_the_node_has_caught_up(
 
 
 async def committed(*performed: list[Effect]) -> list[bytes | None]:
-    """Values written to the row `key` when these effects come during one slow commit.
+    """Return the values written to the row `key` when these effects arrive during a slow commit.
 
-    The last effect must be a row.
+    The last effect must be a `Persist`.
     """
-    stub, last = Stub(), performed[-1][-1]
+    stub = Stub()
+    last = performed[-1][-1]
     driver = new_driver()
     stub.gate.set()
     assert isinstance(last, Persist)
@@ -132,7 +139,7 @@ async def test_rows_are_committed_in_the_order_of_their_events() -> None:
 
 
 async def test_all_rows_of_an_event_are_in_one_commit() -> None:
-    """In a later commit, the older row would overwrite that of the next event."""
+    """If an event's second row went into a later commit, it would overwrite a newer value."""
     first: list[Effect] = [Persist("other", b""), Note("between", {}), Persist("key", b"older")]
     assert await committed(first, [Persist("key", b"newer"), Persist("last", b"")]) == [
         b"older",
@@ -141,7 +148,7 @@ async def test_all_rows_of_an_event_are_in_one_commit() -> None:
 
 
 async def test_no_event_is_handled_before_the_first_commit_is_on_disk() -> None:
-    """That commit reserves the sequence numbers which later events use."""
+    """The first commit reserves the sequence numbers that later events use."""
     stub = Stub()
     driver = new_driver()
     async with trio.open_nursery() as nursery:
@@ -157,7 +164,8 @@ async def test_no_event_is_handled_before_the_first_commit_is_on_disk() -> None:
 
 async def test_a_command_is_on_disk_when_its_submission_returns() -> None:
     stub = Stub()
-    driver, returned = new_driver(), trio.Event()
+    driver = new_driver()
+    returned = trio.Event()
     stub.gate.set()
 
     async def submit() -> None:
@@ -177,7 +185,8 @@ async def test_a_command_is_on_disk_when_its_submission_returns() -> None:
 
 
 async def test_a_condition_is_checked_after_events_were_handled() -> None:
-    stub, driver = Stub(), new_driver()
+    stub = Stub()
+    driver = new_driver()
     stub.gate.set()
     async with trio.open_nursery() as nursery:
         await nursery.start(driver.run, ports_of(stub))

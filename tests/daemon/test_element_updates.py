@@ -1,4 +1,4 @@
-"""New elements in a running daemon: planned ahead, swapped at their tick, kept over a restart."""
+"""Tests that element updates are planned ahead, take effect at their tick and survive a restart."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from meshd.contacts import ContactPlan, build_plan, policy_for
 from meshd.daemon import Daemon, DaemonEnvironment
 from meshd.daemon import planner as planning
 from meshd.daemon.element_updates import UPDATES, read_updates
-from meshd.daemon.planner import MENDED_MAX, ContactPlanner, PlanSource
+from meshd.daemon.planner import PATCHED_MAX, ContactPlanner, PlanSource
 from meshd.demo.fleet import open_fleet
 from meshd.sky import Elements, format_time
 from meshd.sky.element_schedule import TICK_NS, ElementSchedule, ElementUpdate
@@ -27,10 +27,13 @@ from tests.contacts.skies import NOON, irregular_elements, sky_of
 from tests.daemon.conftest import DaemonGroup, until
 
 SETS = irregular_elements()[:120]
+"""The orbital elements of the 120 satellites used in these tests."""
 
 
 def newer(count: int, after: Instant = SECOND) -> tuple[Elements, ...]:
-    """The first satellites a little further on."""
+    """Return newer element sets for the first `count` satellites, slightly ahead in their
+    orbits.
+    """
     return tuple(
         replace(e, epoch=e.epoch + after, mean_anomaly_deg=(e.mean_anomaly_deg + 0.1) % 360)
         for e in SETS[:count]
@@ -48,12 +51,13 @@ def rows(plan: ContactPlan) -> list[list[int]]:
 
 @pytest.fixture
 def large(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Any sky counts as a large one, whose plans are short."""
+    """Make the planner treat every constellation as large, so that it uses short plan windows."""
     monkeypatch.setattr(planning, "SMALL", 0)
 
 
 async def test_a_small_sky_is_planned_for_hours(sim_clock: SimClock) -> None:
-    clock, sky = SimMissionClock(sim_clock, NOON + MINUTE), sky_of(SETS)
+    clock = SimMissionClock(sim_clock, NOON + MINUTE)
+    sky = sky_of(SETS)
     spans: list[tuple[Instant, Instant]] = []
     async with trio.open_nursery() as nursery:
 
@@ -68,12 +72,13 @@ async def test_a_small_sky_is_planned_for_hours(sim_clock: SimClock) -> None:
 
 
 @pytest.mark.usefixtures("large")
-@pytest.mark.parametrize("count", [2, MENDED_MAX + 1])
+@pytest.mark.parametrize("count", [2, PATCHED_MAX + 1])
 async def test_a_plan_is_swapped_whole_at_the_tick(sim_clock: SimClock, count: int) -> None:
-    """Updated or rebuilt, the plan equals that of a daemon started with the new elements."""
+    """A patched or rebuilt plan equals that of a daemon started with the new elements."""
     clock = SimMissionClock(sim_clock, NOON + MINUTE)
     sky = sky_of(SETS)
-    source, plans = PlanSource(sky, policy_for(sky)), ContactPlanner()
+    source = PlanSource(sky, policy_for(sky))
+    plans = ContactPlanner()
     change = NOON + TICK_NS
     received: list[tuple[Instant, ContactPlan]] = []
 
@@ -103,7 +108,8 @@ async def test_of_two_updates_each_has_its_tick(sim_clock: SimClock) -> None:
     """The later update is accepted first; the earlier waits for a plan that reaches its tick."""
     clock = SimMissionClock(sim_clock, NOON)
     sky = sky_of(SETS)
-    source, plans = PlanSource(sky, policy_for(sky)), ContactPlanner()
+    source = PlanSource(sky, policy_for(sky))
+    plans = ContactPlanner()
     received: list[tuple[int, str]] = []
 
     async def follow() -> None:
@@ -130,6 +136,7 @@ async def test_of_two_updates_each_has_its_tick(sim_clock: SimClock) -> None:
 
 
 def omm(sets: tuple[Elements, ...]) -> str:
+    """Encode element sets as a JSON file in the Orbit Mean-Elements Message (OMM) format."""
     return json.dumps(
         [
             {
@@ -204,7 +211,7 @@ async def test_stored_updates_are_complete_or_refused(fast_group: DaemonGroup) -
 
 
 def test_updates_stored_by_an_earlier_release_are_read(tmp_path: Path) -> None:
-    """Its rows name neither source nor time, and a later update takes precedence over them."""
+    """Old rows have no author or issue time, so any later update takes precedence over them."""
     update = ElementUpdate(NOON + TICK_NS, newer(2))
     row = {"at": update.at, "elements": [asdict(e) for e in update.elements]}
     (tmp_path / UPDATES).write_text(json.dumps([row]))

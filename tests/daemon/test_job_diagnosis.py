@@ -1,4 +1,4 @@
-"""The message about a job that is stalled, and none while it makes progress."""
+"""Tests of the message that explains a stalled job, which is empty while the job progresses."""
 
 from __future__ import annotations
 
@@ -9,8 +9,17 @@ from meshd.jobs.states import JobRow, JobStatus, JobView, Phase, ShardRow
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import Cid, JobId, NodeId
 
-ME, JOB = NodeId("a"), JobId("job-1")
-WAITING, HELD = ShardRow(), ShardRow(Phase.HELD, 1, ME)
+ME = NodeId("a")
+"""The node that holds the shards and receives the results."""
+
+JOB = JobId("job-1")
+"""The id of the job under test."""
+
+WAITING = ShardRow()
+"""A shard that has not been placed."""
+
+HELD = ShardRow(Phase.HELD, 1, ME)
+"""A shard that is leased to a node."""
 
 
 def view(*rows: ShardRow, starved: bool = False, **changes: object) -> JobView:
@@ -28,11 +37,11 @@ def finished(output: str) -> ShardRow:
         (view(WAITING, HELD), ""),
         (
             view(HELD, WAITING, starved=True),
-            "no node takes 1 shard now; `meshd job explain job-1 --shard 1` says why",
+            "1 shard cannot be placed now; `meshd job explain job-1 --shard 1` says why",
         ),
         (
             view(WAITING, WAITING, status=JobStatus.FAILED, code="deadline"),
-            "no node had taken 2 shards by then",
+            "2 shards had not been placed on any node when the job ended",
         ),
         (view(HELD, HELD, status=JobStatus.FAILED, code="deadline"), ""),
         (view(WAITING, HELD, status=JobStatus.CANCELLED, code="cancelled"), ""),
@@ -42,13 +51,13 @@ def finished(output: str) -> ShardRow:
         ),
         (
             view(HELD, finished("x"), finished("y"), finished("z"), copies=(1, 1)),
-            "each run of shard 1 puts out something else: 3 runs, none alike",
+            "shard 1 gave a different output in each of its 3 runs",
         ),
         (view(HELD, finished("x"), finished("y"), finished("x"), copies=(1, 1)), ""),
         (view(HELD, finished("x"), finished("y"), WAITING, copies=(1, 1)), ""),
         (
             view(HELD, finished("x"), finished("y"), WAITING, copies=(1, 1), starved=True),
-            "each run of shard 1 puts out something else: 2 runs, none alike",
+            "shard 1 gave a different output in each of its 2 runs",
         ),
     ],
 )
@@ -57,5 +66,7 @@ def test_a_stalled_job_is_explained(job: JobView, message: str) -> None:
 
 
 def test_a_job_whose_sink_is_gone_names_it() -> None:
-    assert diagnose_job(view(WAITING, HELD), "n3").startswith("n3 is gone, where its results go")
+    assert diagnose_job(view(WAITING, HELD), "n3").startswith(
+        "n3, which should receive the results, is gone"
+    )
     assert diagnose_job(view(HELD, HELD, status=JobStatus.FAILED, code="deadline"), "n3") == ""

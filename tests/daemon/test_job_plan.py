@@ -1,4 +1,4 @@
-"""What `meshd job plan` predicts: nodes, times and energy, as the job would have them."""
+"""Tests of the nodes, times and energy that `meshd job plan` predicts."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from tests.daemon.conftest import DaemonGroup, until
 from tests.daemon.test_daemon import can_place_on, commands
 
 SPEC = JobSpec("sleep", "command", (ShardSpec(command=("sleep", "3")),) * 2, estimate_s=3.0)
+"""A job of two shards that each sleep for three seconds."""
 
 
 def plan(daemon: Daemon, spec: JobSpec) -> JobPlan:
@@ -23,7 +24,7 @@ def plan(daemon: Daemon, spec: JobSpec) -> JobPlan:
 
 
 def run_ms(job: JobPlan) -> float:
-    """What the run of its first shard takes."""
+    """Return the predicted run time of a plan's first shard."""
     shard = job.shards[0]
     assert shard.starts_ms is not None and shard.ends_ms is not None
     return shard.ends_ms - shard.starts_ms
@@ -34,7 +35,8 @@ async def daemons(group: DaemonGroup) -> tuple[Daemon, Daemon, Daemon]:
     """A submitter, a worker on a battery, and a worker on mains power."""
     a = await group.up("a", Config(name="a", slots=0))
     battery = replace(commands("b"), craft="bench", slots=2)
-    b, c = await group.up("b", battery), await group.up("c", commands("c"))
+    b = await group.up("b", battery)
+    c = await group.up("c", commands("c"))
     for daemon in (b, c):
         group.join(a, daemon)
         await until(lambda daemon=daemon: can_place_on(a, daemon))
@@ -59,7 +61,7 @@ async def test_copies_go_to_other_nodes(daemons: tuple[Daemon, Daemon, Daemon]) 
     assert [{shard.name for shard in shards[at : at + 2]} for at in (0, 2)] == [{"b", "c"}] * 2
     vote = plan(daemons[0], replace(SPEC, verify="vote:3"))
     assert vote.took_ms is None and not vote.in_time
-    assert vote.remarks == ["no node takes 2 of 6 runs now: they would wait for one"]
+    assert vote.remarks == ["2 of 6 runs cannot be placed now: they would wait for a node"]
 
 
 async def test_a_job_that_would_be_late_is_reported_with_the_reason(
@@ -83,6 +85,6 @@ async def test_a_plan_uses_measured_run_times(daemons: tuple[Daemon, Daemon, Dae
     broker = daemons[0].node.scheduler.coordinator.broker
     for _ in range(20):
         broker.learn(SPEC, SPEC.shards[0], 9 * SECOND)
-    assert run_ms(plan(daemons[0], SPEC)) > 6_000  # its file says 3 s
+    assert run_ms(plan(daemons[0], SPEC)) > 6_000  # the job's own estimate is 3 s
     other = plan(daemons[0], replace(SPEC, name="other"))
     assert run_ms(other) == pytest.approx(3_000, abs=1)

@@ -1,4 +1,4 @@
-"""Blobs over three hops of real daemons: complete, fair to other traffic, and after kills."""
+"""Tests that large blobs cross three real hops intact, share the links, and resume after kills."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def answer_of(fetch: subprocess.Popen[str]) -> Any:
 
 
 def partial_bytes(mesh: Line, cid: str, at: int) -> int:
-    """Bytes of a partly fetched blob on the disk of a daemon."""
+    """Return the size on disk of a blob that the daemon with index `at` has partly fetched."""
     try:
         return (mesh.home(at) / "blobs" / "partial" / cid).stat().st_size
     except FileNotFoundError:
@@ -85,7 +85,7 @@ def test_an_interrupted_fetch_keeps_its_bytes_and_resumes_from_them(mesh: Line) 
     fetch.send_signal(2)
     _, err = patience.communicate(fetch, 30)
     assert fetch.returncode == 130 and "the daemon's store keeps" in err
-    time.sleep(2.0)  # bytes in transit still arrive, and no more
+    time.sleep(2.0)  # let the bytes that were already in flight arrive
     before = partial_bytes(mesh, cid, 3)
     time.sleep(1.0)
     assert partial_bytes(mesh, cid, 3) == before < len(data)

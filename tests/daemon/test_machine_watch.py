@@ -1,4 +1,4 @@
-"""A machine that sleeps, and one whose clock is set, played with injected clocks."""
+"""Tests of machine sleep, clock steps and address changes, simulated with injected clocks."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ time.time_ns = lambda: utc() - 3_600 * 10**9 * offset.exists()
 from meshd.cli import main
 main()
 """
+"""A script that runs `meshd` with its clock one hour behind while a given file exists."""
 
 
 @pytest.mark.parametrize("counts_sleep", [True, False])
@@ -40,7 +41,8 @@ async def test_after_three_days_of_sleep_plans_and_presences_are_new(
         monotonic_ns=lambda: time.monotonic_ns() + slept_ns * counts_sleep,
     )
     sky = {"constellation": "S:1400:86.4:24/3/1", "stations": ("London",)}
-    a, b = await group.up("a", Config(city="London", **sky)), await group.up("b")
+    a = await group.up("a", Config(city="London", **sky))
+    b = await group.up("b")
     group.join(a, b)
     await until(lambda: len(b.node.router.members) == 2)
     slept_ns = 72 * HOUR
@@ -67,7 +69,8 @@ async def test_a_small_step_back_is_one_event(group: DaemonGroup) -> None:
 
 
 def test_an_hour_back_the_node_starts_anew_from_its_store(tmp_path: Path) -> None:
-    home, offset = tmp_path / "a", tmp_path / "offset"
+    home = tmp_path / "a"
+    offset = tmp_path / "offset"
     command = [sys.executable, "-c", WITH_OFFSET, "up", "--name", "a", "--home", home, offset]
     daemon = subprocess.Popen(command)
     try:
@@ -91,7 +94,8 @@ def test_an_hour_back_the_node_starts_anew_from_its_store(tmp_path: Path) -> Non
 def test_the_clock_is_awaited_for_a_minute_at_most(
     after_s: int, waited_s: int, last: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    sleeps, lines = [], [""]
+    sleeps = []
+    lines = [""]
     monkeypatch.setattr(up, "time", SimpleNamespace(sleep=sleeps.append))
     monkeypatch.setattr(up, "is_synchronised", lambda: sum(sleeps) >= after_s)
     up.await_synchronised_clock(lines.append)

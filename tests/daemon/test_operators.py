@@ -1,4 +1,4 @@
-"""Daemons under operators: admission, revocation, and which elements are accepted."""
+"""Tests of a mesh closed by operators: admission, revocation and who may publish elements."""
 
 from __future__ import annotations
 
@@ -40,8 +40,13 @@ from tests.daemon.test_clients import ask
 from tests.daemon.test_element_updates import SETS, omm
 
 START = NOON + 2 * MINUTE
+"""The mission time at which the daemons of these tests start."""
+
 ACCEPTED = RecordsAnswer(taken=1)
+"""The response to loading one valid record."""
+
 DAY = 24 * HOUR
+"""One day in nanoseconds."""
 
 
 @pytest.fixture
@@ -65,7 +70,9 @@ async def member(
     by: CertificateAuthority | None = None,
     **config: object,
 ) -> Daemon:
-    """A daemon certified by the first operator it trusts, or by another."""
+    """Start a daemon with a certificate from `by`, or by default from its first trusted
+    operator.
+    """
     home = group.fleet.home(name)
     node = load_or_create(home / "identity.key").node_id
     site = str(config.get("satellite", ""))
@@ -81,7 +88,7 @@ def linked(a: Daemon, b: Daemon) -> bool:
 
 
 async def first_refusal(daemon: Daemon, within_s: float = 10.0) -> str:
-    """The first certificate code that a daemon notes."""
+    """Wait for the daemon to report a certificate or trust error, and return its code."""
     with (
         daemon.driver.subscribe(lambda h: isinstance(h, Note)) as subscription,
         patience.fail_after(within_s),
@@ -107,14 +114,15 @@ async def test_a_revoked_node_loses_its_links_everywhere_and_for_good(
     await until(lambda: not linked(b, c))  # by gossip
     await until(lambda: c.identity.node_id not in a.node.router.members)
     await fast_group.kill("b")
-    again = await fast_group.up("b", b.config)  # it remembers
+    again = await fast_group.up("b", b.config)  # the revocation survives a restart
     fast_group.join(c, again)
     assert await first_refusal(again) == "certificate-revoked"
     assert again.api.nodes.status().trust.revoked == {acme.id: [3]}
 
 
 async def test_strangers_are_kept_out(fast_group: DaemonGroup) -> None:
-    acme, rival = operator(fast_group, "acme"), operator(fast_group, "rival")
+    acme = operator(fast_group, "acme")
+    rival = operator(fast_group, "rival")
     a = await member(fast_group, "a", acme)
     stranger = await fast_group.up("stranger")
     with pytest.raises(MeshError, match="shows no certificate") as refused:
@@ -132,7 +140,8 @@ async def test_strangers_are_kept_out(fast_group: DaemonGroup) -> None:
 
 
 async def test_two_operators_that_trust_each_other_are_one_mesh(fast_group: DaemonGroup) -> None:
-    acme, rival = operator(fast_group, "acme", "A-*"), operator(fast_group, "rival", "R-*")
+    acme = operator(fast_group, "acme", "A-*")
+    rival = operator(fast_group, "rival", "R-*")
     a = await member(fast_group, "a", acme, rival)
     b = await member(fast_group, "b", rival, acme)
     fast_group.join(a, b)
@@ -164,7 +173,7 @@ async def start_alone(group: DaemonGroup, name: str, config: Config) -> None:
 
 
 def next_tick(group: DaemonGroup) -> int:
-    """The first tick that is at least ten real seconds away."""
+    """Return the first plan tick that is at least ten real seconds away."""
     return -(-(group.shared.clock.now() + 5 * MINUTE) // TICK_NS) * TICK_NS
 
 
@@ -204,7 +213,8 @@ async def test_a_manoeuvre_spreads_by_gossip_and_changes_every_plan(
     fast_group.join(b, c)
     await until(lambda: linked(a, b) and linked(b, c))
     before = sky_of(a)
-    moved, tick = manoeuvred(SETS[0]), next_tick(fast_group)
+    moved = manoeuvred(SETS[0])
+    tick = next_tick(fast_group)
     with pytest.raises(MeshError) as ahead:
         poison = replace(moved, epoch=tick + 9 * 365 * DAY)
         await a.api.elements.load(publish_request(tick, poison))
@@ -215,10 +225,10 @@ async def test_a_manoeuvre_spreads_by_gossip_and_changes_every_plan(
     await until(lambda: fast_group.shared.clock.now() >= tick, 60)
     await until(lambda: all(sky_of(d) != before for d in (a, b, c)))
     assert len({d.node.router.plan.digest for d in (a, b, c) if d.node.router.plan}) == 1
-    with pytest.raises(MeshError) as refused:  # a may not move b
+    with pytest.raises(MeshError) as refused:  # `a` may not publish elements of `b`
         await a.api.elements.load(publish_request(next_tick(fast_group), manoeuvred(SETS[1])))
     assert refused.value.code == "not-entitled"
-    d = await member(fast_group, "d", acme, catalog=(str(sky),))  # it was away, and catches up
+    d = await member(fast_group, "d", acme, catalog=(str(sky),))  # a late joiner catches up
     assert sky_of(d) == before
     fast_group.join(d, c)
     after = sky_of(a)
@@ -226,10 +236,8 @@ async def test_a_manoeuvre_spreads_by_gossip_and_changes_every_plan(
 
 
 async def test_an_operator_publishes_for_its_own_satellites(fast_group: DaemonGroup) -> None:
-    acme, rival = (
-        operator(fast_group, "acme", SETS[0].name),
-        operator(fast_group, "rival", SETS[1].name),
-    )
+    acme = operator(fast_group, "acme", SETS[0].name)
+    rival = operator(fast_group, "rival", SETS[1].name)
     sky = fast_group.folder.parent / "sky.json"
     sky.write_text(omm(tuple(SETS)))
     a = await member(fast_group, "a", acme, rival, catalog=(str(sky),))
@@ -243,7 +251,7 @@ async def test_an_operator_publishes_for_its_own_satellites(fast_group: DaemonGr
     with pytest.raises(MeshError) as refused:
         await a.api.records.load(signed(rival, manoeuvred(SETS[0])))
     assert refused.value.code == "not-entitled"
-    # The catalog number of another's satellite under the name of an own one moves neither.
+    # Elements with another operator's catalog number under one's own name move neither satellite.
     masked = replace(manoeuvred(SETS[0]), name=SETS[1].name)
     assert await a.api.records.load(signed(rival, masked)) == ACCEPTED
     await until(lambda: len(a.api.elements.status().waiting) == 1)
@@ -256,7 +264,8 @@ async def test_an_operator_publishes_for_its_own_satellites(fast_group: DaemonGr
 
 
 async def test_one_bootstrap_address_is_enough_and_is_stored(group: DaemonGroup) -> None:
-    a, b = await group.up("a"), await group.up("b")
+    a = await group.up("a")
+    b = await group.up("b")
     group.join(a, b)
     await until(lambda: linked(a, b))
     c = await group.up("c", Config(name="c", bootstrap=(b.addresses[0],)))
@@ -276,7 +285,8 @@ async def test_one_bootstrap_address_is_enough_and_is_stored(group: DaemonGroup)
 async def test_an_address_that_never_answered_can_be_removed_by_its_node_id(
     group: DaemonGroup,
 ) -> None:
-    a, b = await group.up("a"), await group.up("b")
+    a = await group.up("a")
+    b = await group.up("b")
     await group.kill("b")
     await a.api.records.set_bootstrap(BootstrapRequest(b.addresses[0]))
     await a.api.records.set_bootstrap(BootstrapRequest(b.identity.node_id, wanted=False))
@@ -287,7 +297,8 @@ async def test_an_address_that_never_answered_can_be_removed_by_its_node_id(
 
 
 async def test_clients_need_a_capability_where_there_are_operators(fast_group: DaemonGroup) -> None:
-    acme, rival = operator(fast_group, "acme"), operator(fast_group, "rival")
+    acme = operator(fast_group, "acme")
+    rival = operator(fast_group, "rival")
     a = await member(fast_group, "a", acme, accept_jobs="yes", allow_command=True)
     expiry = fast_group.shared.clock.now() + HOUR
     bounds = CapabilityBounds(expiry, kinds=("command",), slots=2)
@@ -302,7 +313,7 @@ async def test_clients_need_a_capability_where_there_are_operators(fast_group: D
     assert (await ask(a, permit, Submit("one", large))).code == "capability-refused"
     assert (await ask(a, permit, Submit("one", spec))).status == "running"
     assert (await ask(a, permit, Submit("one", spec))).status == "running"  # the same job
-    assert (await ask(a, permit, Submit("two", spec))).code == "capability-refused"  # 2 and 2
+    assert (await ask(a, permit, Submit("two", spec))).code == "capability-refused"  # needs 4 slots
     await a.api.jobs.cancel("one")
     assert (await ask(a, permit, Submit("two", spec))).status == "running"
     assert (

@@ -1,4 +1,4 @@
-"""A service over London on real daemons, the sky sixty times as fast: it is handed over live."""
+"""A test that a service over London is handed over between real daemons, at 60 times real speed."""
 
 from __future__ import annotations
 
@@ -18,6 +18,8 @@ from meshd.workers.pool import WorkerPool
 from tests import patience
 
 WITHIN_S = 90.0
+"""Timeout, in real seconds, for each stage of the test."""
+
 RING = Config(
     constellation="D:550:90:12/1/0",
     stations=("London",),
@@ -26,7 +28,7 @@ RING = Config(
     min_elevation_deg=5.0,
     allow_command=True,
 )
-"""One ring of twelve that passes over London; four of them run a daemon."""
+"""A single orbital plane of twelve satellites that passes over London; four run a daemon."""
 
 COUNT = {
     "name": "count",
@@ -34,12 +36,14 @@ COUNT = {
     "shards": [{"command": ["sh", "-c", "read n; echo $((n + 1))"]}],
     "placement": {"region": {"latitude_deg": 51.5, "longitude_deg": -0.1, "radius_km": 1_700.0}},
 }
+"""A service that increments a counter in each turn and must run within 1,700 km of London."""
 
 
 @pytest.mark.long
 async def test_a_counting_service_is_handed_over_and_never_counts_back(tmp_path: Path) -> None:
     clock = HeldClock(parse_instant(RING.epoch), RING.speed)
-    shared, source = DaemonEnvironment(clock, WorkerPool()), plan_source_of(RING)
+    shared = DaemonEnvironment(clock, WorkerPool())
+    source = plan_source_of(RING)
     assert source is not None
     async with trio.open_nursery() as nursery, open_fleet(shared, tmp_path) as fleet:
         await nursery.start(shared.pool.run)
@@ -50,7 +54,8 @@ async def test_a_counting_service_is_handed_over_and_never_counts_back(tmp_path:
         await shared.pool.start_all()
         fleet.load_presences()
         await fleet.release(clock)
-        services, counted = home.api.services, [0]
+        services = home.api.services
+        counted = [0]
         await services.start(StartServiceRequest("count", COUNT, 20.0))
         answer = await services.ask("count", AskServiceRequest("more", WITHIN_S))
         assert answer.text in ("1\n", "2\n")

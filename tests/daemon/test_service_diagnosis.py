@@ -1,4 +1,4 @@
-"""A service that is stalled gives the reason in its status and to its callers."""
+"""Tests that a stalled service gives the reason in its status and in errors to its callers."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from protocols.types import MINUTE
 from tests.daemon.conftest import DaemonGroup, open_daemons, until
 
 LONDON = RegionSpec(51.5, -0.1, 1_000.0)
+"""The region within 1,000 km of London."""
 
 
 def turn(*command: str, **placement: Any) -> dict[str, Any]:
@@ -41,7 +42,7 @@ async def test_a_request_that_fails_a_turn_does_not_stop_the_service(group: Daem
     picky = turn("sh", "-c", 'test "$0" != bad && echo "$0"')
     await services.start(StartServiceRequest("picky", picky, 600.0))
     await until(lambda: services._find("picky").row.turn == 1)
-    with pytest.raises(MeshError, match="picky fails when it is asked that") as refused:
+    with pytest.raises(MeshError, match="picky failed on this request") as refused:
         await services.ask("picky", AskServiceRequest("bad", 60.0))
     assert refused.value.code == "command-failed"
     await until(lambda: services._find("picky").failures == 0)
@@ -53,7 +54,8 @@ async def test_a_service_without_a_node_over_its_region_names_the_next_one(tmp_p
     async with open_daemons(config, tmp_path) as fleet:
         group = DaemonGroup(fleet)
         home = await group.up("home", msgspec.structs.replace(config, name="home"))
-        router, services = home.node.router, home.api.services
+        router = home.node.router
+        services = home.api.services
         await until(lambda: router.plan is not None)
         assert router.plan is not None
         place = msgspec.to_builtins(LONDON)
@@ -65,5 +67,6 @@ async def test_a_service_without_a_node_over_its_region_names_the_next_one(tmp_p
         group.join(await group.up("sat", Config(name="sat", satellite=name)), home)
         await until(lambda: router.node_at(interval.site) is not None)
         assert "no node is over its region; sat comes" in services.get("count").message
-        with pytest.raises(MeshError, match="it may yet: no node is over its region; sat comes"):
+        expected = r"may still be processed\): no node is over its region; sat comes"
+        with pytest.raises(MeshError, match=expected):
             await services.ask("count", AskServiceRequest("x", 0.1))

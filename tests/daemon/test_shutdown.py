@@ -1,4 +1,4 @@
-"""An orderly shutdown: other nodes continue at once, and know that it was no crash."""
+"""Tests of graceful shutdown: other nodes take over at once and do not treat it as a crash."""
 
 from __future__ import annotations
 
@@ -20,8 +20,9 @@ from tests.daemon.conftest import DaemonGroup, until
 async def test_a_daemon_that_stops_returns_its_shards_and_counts_as_left(
     group: DaemonGroup,
 ) -> None:
-    """Otherwise its leases would run out 6 s later, and it would count as dead."""
-    job, worker = JobId("long"), {"allow_command": True}
+    """A daemon that crashed would hold its leases for another 6 s and be declared dead."""
+    job = JobId("long")
+    worker = {"allow_command": True}
     a = await group.up("a", Config(name="a", slots=0))
     b = await group.up("b", Config(name="b", **worker))  # type: ignore[arg-type]
     group.join(a, b)
@@ -56,7 +57,7 @@ async def test_a_daemon_that_stops_returns_its_shards_and_counts_as_left(
 async def test_a_daemon_whose_node_stands_still_ends_all_the_same(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """As where its disk hangs: nothing that it waits for comes."""
+    """A paused node stands in for a hung disk: nothing that the shutdown waits for happens."""
     monkeypatch.setattr(shutdown, "DRAIN_S", 0.2)
     daemon = await group.up("a")
     daemon.driver.set_paused(still=True)

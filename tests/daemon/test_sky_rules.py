@@ -1,4 +1,4 @@
-"""Daemons agree on the instant from which rules 2 count."""
+"""Tests that daemons agree on the instant at which they switch to version 2 of the sky rules."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from meshd.daemon.sky_rules import agreed_since
 from protocols.types import SECOND
 
 KNOWS = ("sky-rules.2",)
+"""The features of a member that supports sky rules 2 but has published no switchover time."""
 
 
 @pytest.mark.parametrize(

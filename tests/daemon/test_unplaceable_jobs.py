@@ -1,4 +1,4 @@
-"""A job that no present node can run is refused at once."""
+"""Tests that a job is refused at once if no current member of the mesh can run it."""
 
 from __future__ import annotations
 
@@ -11,14 +11,18 @@ from protocols.types import MINUTE
 from tests.daemon.conftest import DaemonGroup, until
 
 TURN = {"name": "s", "kind": "command", "shards": [{"command": ["true"]}]}
+"""A trivial job with one shard, which is also valid as a service."""
+
 LONDON = {"latitude_deg": 51.5, "longitude_deg": -0.1, "radius_km": 1_000.0}
+"""The region within 1,000 km of London, as it is written in a job."""
 
 
-async def test_nodes_that_left_or_are_barred_are_no_candidates(group: DaemonGroup) -> None:
+async def test_nodes_that_left_or_are_excluded_are_no_candidates(group: DaemonGroup) -> None:
     a, b, c = [await group.up(name, Config(name=name, allow_command=True)) for name in "abc"]
     group.join(a, b)
     group.join(a, c)
-    loads, clock = a.node.scheduler.loads, group.shared.clock
+    loads = a.node.scheduler.loads
+    clock = group.shared.clock
     await until(lambda: len(loads.view(clock.now())) == 3)
     b.stop()
     await until(lambda: a.node.membership.verdict(b.identity.node_id) == "left")
@@ -26,7 +30,7 @@ async def test_nodes_that_left_or_are_barred_are_no_candidates(group: DaemonGrou
     assert others["b"] == "it has left"
     with pytest.raises(MeshError, match="2 of the 2 nodes known here run work of kind 'command'"):
         await a.api.jobs.submit(SubmitJobRequest({**TURN, "verify": "vote:3"}))
-    for _ in range(3):  # barred for 16 minutes
+    for _ in range(3):  # excluded for 16 minutes
         loads.penalize(c.identity.node_id, clock.now())
     short = {**TURN, "deadline_s": 60.0}
     with pytest.raises(MeshError, match="of the 1 nodes known here"):

@@ -1,4 +1,4 @@
-"""This release continues with the home that an earlier one left."""
+"""Tests that this release can take over the home of a daemon of an earlier release."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from tests.daemon.conftest import open_daemons
 from tests.daemon.earlier_release import BOB, BOOTSTRAP_ADDRESS, STORES, restore
 
 VERSIONS = sorted(path.stem for path in STORES.glob("*.sql"))
+"""The releases for which a store fixture exists."""
 
 
 @pytest.mark.parametrize("release", VERSIONS)
@@ -29,7 +30,10 @@ async def test_nothing_of_an_earlier_release_is_lost(release: str, tmp_path: Pat
 
 
 def test_there_is_a_store_of_this_release() -> None:
-    """`python -m tests.daemon.earlier_release VERSION` writes it. A `.dev` version needs none."""
+    """Every release except a `.dev` version needs a store fixture.
+
+    Write it with `python -m tests.daemon.earlier_release VERSION`.
+    """
     version = installed_version()
     assert version in VERSIONS or ".dev" in version
     assert {"0.1.0", "0.2.0"} <= set(VERSIONS)

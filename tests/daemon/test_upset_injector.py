@@ -1,4 +1,4 @@
-"""An injected upset changes one bit of a result, and jobs that check results stay right."""
+"""Tests that an injected upset flips one bit, and that jobs that verify results stay correct."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_any_other_file_differs_by_a_bit(tmp_path: Path) -> None:
 
 
 def test_upsets_follow_the_configured_rate_and_the_local_strength(tmp_path: Path) -> None:
-    """At one upset an hour, 9.5 % of runs of six minutes are hit; at ten an hour, 63 %."""
+    """One upset an hour hits 9.5 % of six-minute runs, and ten an hour hit 63 %."""
     for strength, share in ((1.0, 0.0952), (10.0, 0.6321), (0.0, 0.0)):
         upsets = UpsetInjector(1.0, lambda strength=strength: strength, Random(7))
         struck = 0
@@ -72,7 +72,7 @@ def test_upsets_follow_the_configured_rate_and_the_local_strength(tmp_path: Path
 
 
 def other_processor(output: Path, finished: ShardFinished) -> ShardFinished:
-    """The last digit of every float, as another processor would have it."""
+    """Change the last bit of every probability, as a processor that rounds differently would."""
     values = arrays.read(output)
     values["probability"] = np.nextafter(values["probability"], np.float32(9))
     arrays.write(output, values)
@@ -89,9 +89,10 @@ async def test_a_vote_is_right_despite_an_upset_and_different_rounding(
     for daemon in (struck, *others):
         group.join(daemon, a)
     executors = [d.executor for d in (struck, *others) if isinstance(d.executor, ShardExecutor)]
-    upsets, hit = executors[0].inject_upset, Event()
+    upsets = executors[0].inject_upset
+    hit = Event()
     assert isinstance(upsets, UpsetInjector)
-    upsets.rng = Random(3)  # a bit may also fall where it does not matter
+    upsets.rng = Random(3)  # with some seeds the flipped bit would be harmless
 
     def strike(output: Path, finished: ShardFinished) -> ShardFinished:
         finished = upsets(output, finished)
@@ -99,17 +100,15 @@ async def test_a_vote_is_right_despite_an_upset_and_different_rounding(
         return finished
 
     def finish_later(output: Path, finished: ShardFinished) -> ShardFinished:
-        assert hit.wait(30)  # two that agree would be enough
+        assert hit.wait(30)  # otherwise two matching runs would end the vote first
         return finished
 
     def finish_rounded(output: Path, finished: ShardFinished) -> ShardFinished:
         return other_processor(output, finish_later(output, finished))
 
-    executors[0].inject_upset, executors[1].inject_upset, executors[2].inject_upset = (
-        strike,
-        finish_later,
-        finish_rounded,
-    )
+    executors[0].inject_upset = strike
+    executors[1].inject_upset = finish_later
+    executors[2].inject_upset = finish_rounded
     await until(lambda: all(can_place_on(a, daemon) for daemon in (struck, *others)))
     digits = load_digits(EXAMPLE)
     blobs = [digits.model, *digits.inputs()[:3]]
@@ -124,4 +123,4 @@ async def test_a_vote_is_right_despite_an_upset_and_different_rounding(
     outputs = [a.blobs.get(results[index].output) for index in range(3)]
     labels = np.concatenate([labels_of(output) for output in outputs if output])
     assert labels.tolist() == digits.local()[: labels.size].tolist()
-    assert upsets.rng.getstate() != Random(3).getstate()  # it was struck
+    assert upsets.rng.getstate() != Random(3).getstate()  # the injector did run

@@ -1,5 +1,6 @@
-"""What the API of a daemon answers, by resource; `meshd.daemon.api` says which request is whose.
+"""The handlers of the daemon's HTTP API, with one module per resource.
 
-Each handler is given the daemon's context. It reads frozen views of the node between events, and
-its orders go in as events.
+`meshd.daemon.api` maps each request to its handler. A handler receives the daemon's context, reads
+the node's state through immutable views between events, and changes that state only by posting
+events.
 """

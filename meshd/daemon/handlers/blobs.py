@@ -1,4 +1,4 @@
-"""The blobs of one daemon: stored, read, fetched from other nodes, and kept."""
+"""API handlers that store, read and pin blobs, and fetch them from other nodes."""
 
 from __future__ import annotations
 
@@ -31,22 +31,33 @@ from protocols.errors import InputError, MeshError, NotFound
 from protocols.types import SECOND, Cid, Duration, NodeId
 
 CHUNK_BYTES = 1 << 18
+"""Default size of the chunks in which a blob is streamed to a client."""
 
-PATIENCE_NS: Duration = 600 * SECOND
-"""A fetch to which nothing comes for so long has failed: a daemon may start again meanwhile."""
+FETCH_IDLE_TIMEOUT_NS: Duration = 600 * SECOND
+"""Time without any received data after which a blob fetch fails.
+
+It is long enough for a daemon on the path to restart.
+"""
 
 PROGRESS_S = 0.25
-"""Between two rows of progress."""
+"""Interval between the progress reports of a blob fetch."""
 
 RATE_S = 5.0
-"""The rate is that of so many seconds."""
+"""Length of the sliding window over which a fetch's transfer rate is averaged."""
 
 HELD_S = 600.0
-"""How long a blob that is there stays wanted while its fetcher listens, to read it."""
+"""Maximum time for which a fetched blob is protected from eviction so that the client can read it.
+
+The protection ends earlier if the client disconnects.
+"""
 
 
 class BlobsApi:
-    """A fetch is wanted while its progress is read; what has come stays when it is not."""
+    """The handlers for a daemon's blob store.
+
+    A fetch runs only while a client reads its progress. If the client disconnects, the bytes
+    received so far are kept so that a later fetch can resume.
+    """
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
@@ -54,11 +65,17 @@ class BlobsApi:
         self._store = context.blobs
 
     def all(self) -> list[BlobInfo]:
-        """Every blob here, by name; what is not kept goes when room is wanted."""
+        """List the stored blobs by CID. Those not marked `kept` may be evicted to make room."""
         return [BlobInfo(cid=cid, bytes=size, kept=kept) for cid, size, kept in self._store.view()]
 
     def prepare(self, request: PrepareBlobsRequest) -> MissingBlobs:
-        """Those that are here count as put just now. Raises "blob-too-large" or "store-full"."""
+        """Make room for a set of blobs and return the CIDs of those that must still be uploaded.
+
+        Blobs that are already stored are treated as if they had just been uploaded.
+
+        Raises:
+            MeshError: "blob-too-large" or "store-full" if the blobs do not fit.
+        """
         sizes = {cids.check(cid, InputError): size for cid, size in request.blobs.items()}
         missing = self._store.prepare(sizes)
         for cid in sizes:
@@ -67,9 +84,12 @@ class BlobsApi:
         return MissingBlobs(list(missing))
 
     async def put(self, chunks: AsyncIterator[bytes], expected: Cid | None = None) -> StoredBlob:
-        """Keep bytes under their name, which may be `expected`.
+        """Store a stream of bytes as a blob and return its CID and size.
 
-        Raises "blob-too-large", "hash-mismatch", "store-full" or "store-failed".
+        Raises:
+            MeshError: "hash-mismatch" if `expected` is given and is not the CID of the bytes;
+                "blob-too-large", "store-full", "disk-full" or "store-failed" if they cannot be
+                stored.
         """
         store = self._store
         size = 0
@@ -84,12 +104,12 @@ class BlobsApi:
                     await file.write(chunk)
             cid, size = await trio.to_thread.run_sync(name_file, path)
             if expected not in (None, cid):
-                raise InputError("hash-mismatch", f"the bytes are those of {cid}, not {expected}")
+                raise InputError("hash-mismatch", f"the data has the CID {cid}, not {expected}")
             store.adopt(path, cid, size)
         except OSError as error:
             if error.errno in (errno.ENOSPC, errno.EDQUOT):
                 raise disk_full(store.folder) from error
-            raise MeshError("store-failed", f"cannot keep the blob: {error.strerror}") from error
+            raise MeshError("store-failed", f"cannot store the blob: {error.strerror}") from error
         finally:
             path.unlink(missing_ok=True)
         self._driver.post(BlobStored(cid, size))
@@ -102,39 +122,52 @@ class BlobsApi:
         length: int = BLOB_BYTES_MAX,
         chunk_bytes: int = CHUNK_BYTES,
     ) -> Download:
-        """The size of a blob, and its bytes of a range, in chunks: at least one, if empty.
+        """Return a blob's total size and an iterator over the bytes of the requested range.
 
-        Raises InputError "bad-cid" or "bad-range", NotFound "blob-missing".
+        The iterator yields at least one chunk, even if the range is empty.
+
+        Raises:
+            InputError: "bad-cid" for a malformed CID, or "bad-range" if `offset` is past the end.
+            NotFound: "blob-missing" if the blob is not stored here.
         """
         name = cids.check(cid, InputError)
         size = self._store.size(name)
         if size is None:
             raise NotFound("blob-missing", f"the blob {cid} is not in this daemon's store")
         if offset > size:
-            raise InputError("bad-range", f"the blob {cid} has {size} bytes, {offset} is beyond")
+            message = f"offset {offset} is past the end of the blob {cid}, which has {size} bytes"
+            raise InputError("bad-range", message)
         return Download(size, self._chunks(name, offset, min(size, offset + length), chunk_bytes))
 
     def _chunks(self, cid: Cid, start: int, end: int, chunk_bytes: int) -> Iterator[bytes]:
         for offset in range(start, max(end, start + 1), chunk_bytes):
             data = self._store.read(cid, offset, min(chunk_bytes, end - offset))
             if data is None:
-                raise MeshError("blob-missing", f"the blob {cid} went away while it was read")
+                raise MeshError("blob-missing", f"the blob {cid} was removed while being read")
             yield data
 
     async def keep(self, cid: str, request: KeepBlobRequest) -> KeepBlobAnswer:
-        """A blob stays, or need not. Raises InputError "bad-cid", MeshError "kept-full"."""
+        """Pin a blob so that it is never evicted, or unpin it.
+
+        Raises:
+            InputError: "bad-cid" for a malformed CID.
+            MeshError: "kept-full" if the maximum number of blobs is already pinned.
+        """
         name = cids.check(cid, InputError)
         kept = request.kept
         await self._driver.submit(BlobKept(name, kept))
         if (name in self._context.node.blobs.pins.kept()) != kept:
-            raise MeshError("kept-full", "as many blobs are kept as may be; drop another first")
+            raise MeshError("kept-full", "the limit of kept blobs is reached; drop another first")
         return KeepBlobAnswer(cid=name, kept=kept, here=self._store.has(name))
 
     # --- fetches --------------------------------------------------------------------------------
 
     def fetch(self, cid: str, request: NodeRequest) -> AsyncIterator[FetchReport]:
-        """Rows: "progress", then "stored" or "failed". Raises InputError "bad-cid", and the codes
-        of a node that is not known, at once.
+        """Fetch a blob from another node, streaming "progress" reports and then "stored" or
+        "failed".
+
+        Raises:
+            MeshError: "bad-cid", "unknown-node" or "ambiguous-node", before the stream starts.
         """
         return self._fetch(cids.check(cid, InputError), self._context.names.find(request.node))
 
@@ -145,7 +178,7 @@ class BlobsApi:
         wanted = True
         rate = _Rate()
         with self._driver.subscribe(concerned) as subscription:
-            self._driver.post(BlobWanted(cid, source, PATIENCE_NS))
+            self._driver.post(BlobWanted(cid, source, FETCH_IDLE_TIMEOUT_NS))
             try:
                 while not self._store.has(cid):
                     end: Notification | None = None
@@ -159,7 +192,8 @@ class BlobsApi:
                         yield self._progress(cid, rate, "progress")
                 row = self._progress(cid, rate, "stored")
                 began = trio.current_time()
-                while trio.current_time() < began + HELD_S:  # a row that is not read ends this
+                # Repeat the last report: writing it fails once the client has disconnected.
+                while trio.current_time() < began + HELD_S:
                     yield row
                     await trio.sleep(1.0)
             finally:
@@ -188,13 +222,15 @@ class BlobsApi:
 
 
 class _Rate:
-    """Bytes a second over the last few seconds."""
+    """A moving average of a transfer rate over the last `RATE_S` seconds."""
 
     def __init__(self) -> None:
         self._samples: deque[tuple[float, int]] = deque()
 
     def at(self, received: int) -> float | None:
-        """The rate, now that so many bytes are here; None before the second sample."""
+        """Record the total bytes received, and return bytes per second, or None for a
+        first sample.
+        """
         now = trio.current_time()
         self._samples.append((now, received))
         while self._samples[0][0] < now - RATE_S:

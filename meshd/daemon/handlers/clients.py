@@ -1,4 +1,6 @@
-"""Jobs and blobs for clients over libp2p: programs that are no nodes of the mesh."""
+"""Job and blob requests from libp2p clients, which are programs that are not members of
+the mesh.
+"""
 
 from __future__ import annotations
 
@@ -23,13 +25,15 @@ from protocols.jobspec import JobSpec
 from protocols.types import Cid, JobId, NodeId
 
 NEW = JobId("")
+"""Placeholder job id for a request that does not refer to an existing job."""
 
 
 class ClientsApi:
-    """The `ClientBackend` of a daemon: the jobs and blobs of its control socket, for strangers.
+    """The `ClientBackend` that offers the control API's job and blob operations over libp2p.
 
-    So work and blobs are taken only where remote jobs are, and where there are operators only by a
-    capability of one. A job is named whole: the beginning of its id could be guessed.
+    These clients are untrusted. They may submit jobs and upload blobs only if the daemon accepts
+    remote jobs, and in a mesh with operators only with a capability that one of them signed. They
+    must give a job's full id, because a prefix could be guessed.
     """
 
     def __init__(self, context: DaemonContext) -> None:
@@ -37,19 +41,26 @@ class ClientsApi:
         self._jobs = JobsApi(context)
         self._blobs = BlobsApi(context)
         self._granted: dict[JobId, str] = {}
-        """Jobs that were submitted in this life, with the capability that permitted them."""
+        """The name of the capability that authorised each job submitted since the daemon
+        started.
+        """
 
     async def job(self, request: JobRequest, caller: ClientIdentity) -> State | Outputs:
+        """Answer a client's request to submit a job, get its status or list its outputs."""
         match request:
             case Submit(job=job, spec=spec):
                 return await self._submit(job, spec, caller)
             case Status(job=job):
-                return _state(self._jobs.get(self._whole(job)))
+                return _state(self._jobs.get(self._check_full_id(job)))
             case Result(job=job, first=first):
-                return self._outputs(self._whole(job), first)
+                return self._outputs(self._check_full_id(job), first)
 
     def get(self, request: Get) -> Iterator[Chunk]:
-        """Chunks in order, at least one. Raises the codes of `BlobsApi.get`."""
+        """Yield the requested range of a blob as ordered chunks, always at least one.
+
+        Raises:
+            MeshError: "bad-cid", "bad-range" or "blob-missing", as in `BlobsApi.get`.
+        """
         cid = request.cid
         offset = request.offset
         blob = self._blobs.get(cid, offset, request.length, CHUNK_BYTES_MAX)
@@ -60,7 +71,14 @@ class ClientsApi:
     async def put(
         self, cid: Cid, size: int, data: AsyncIterator[bytes], caller: ClientIdentity
     ) -> Kept:
-        """Raises the codes of `BlobsApi.put`, those of a blob that cannot be kept at once."""
+        """Store a blob uploaded by a client, and verify that its content matches `cid`.
+
+        The client's permission, the form of the CID and the declared size are checked before any
+        data is read.
+
+        Raises:
+            MeshError: If one of those checks fails, or with an error of `BlobsApi.put`.
+        """
         self._check(AccessRequest("put", caller.peer), caller)
         cids.check(cid)
         size_max = min(PUT_BYTES_MAX, self._context.blobs.bytes_max)
@@ -85,22 +103,24 @@ class ClientsApi:
         spec: JobSpec | None = None,
         job: JobId = NEW,
     ) -> Capability | None:
-        """The capability that permits this; None where every client may do it.
+        """Authorise a client's request and return its capability, or None in an open mesh.
 
-        Raises MeshError "remote-not-allowed", and the codes of a capability.
+        Raises:
+            MeshError: "remote-not-allowed" if this daemon accepts no remote jobs, or a capability
+                error if the client's capability does not permit the request.
         """
         if not self._context.config.accepts_remote_jobs:
-            message = "this daemon takes no work from others; its operator says --accept-jobs yes"
+            message = "this daemon takes no work from others; it must run with --accept-jobs yes"
             raise MeshError("remote-not-allowed", message)
         if self._context.node.trust.policy.open:
             return None
         capability = read_capability(self._context, caller.permit)
-        shards = self._under_way(capability.name, job) + (len(spec.shards) if spec else 0)
+        shards = self._outstanding_shards(capability.name, job) + (len(spec.shards) if spec else 0)
         capability.check(access, shards, self._context.clock.now())
         return capability
 
-    def _under_way(self, capability: str, job: JobId) -> int:
-        """Shards of other jobs by a capability that are not delivered yet."""
+    def _outstanding_shards(self, capability: str, job: JobId) -> int:
+        """Count the undelivered shards of the running jobs under a capability, except for `job`."""
         scheduler = self._context.node.scheduler
         count = 0
         for name in list(self._granted):
@@ -111,10 +131,11 @@ class ClientsApi:
                 count += len(view.rows) - view.count(Phase.DELIVERED)
         return count
 
-    def _whole(self, job: JobId) -> str:
+    def _check_full_id(self, job: JobId) -> str:
+        """Return `job` if it is the full id of a known job, else raise NotFound "unknown-job"."""
         scheduler = self._context.node.scheduler
         if scheduler.find(job) is None and job not in scheduler.sink.view():
-            raise NotFound("unknown-job", f"no job is called {job} here")
+            raise NotFound("unknown-job", f"this daemon has no job with the id {job}")
         return job
 
     def _outputs(self, job: str, first: int) -> Outputs:

@@ -1,4 +1,4 @@
-"""The dashboard of a daemon: not served until its owner asks for it."""
+"""API handlers that start and stop a daemon's dashboard, which is off until its owner opens it."""
 
 from __future__ import annotations
 
@@ -16,7 +16,11 @@ if TYPE_CHECKING:
 
 
 class DashboardApi:
-    """Offered on the control socket alone: the page submits job files as the daemon's user."""
+    """The handlers that open and close the dashboard's HTTP server.
+
+    They are available only on the control socket, because the dashboard submits job files with the
+    rights of the daemon's user.
+    """
 
     def __init__(self, make_api: Callable[[], ASGIApp]) -> None:
         self._make_api = make_api
@@ -24,6 +28,9 @@ class DashboardApi:
         self._changing = trio.Lock()
 
     async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
+        """Provide the nursery in which the dashboard's server runs, renewing it after
+        each `close`.
+        """
         while True:
             self._closed = trio.Event()
             async with trio.open_nursery() as self._nursery:
@@ -33,11 +40,13 @@ class DashboardApi:
             self._closed.set()
 
     async def open(self, request: DashboardRequest) -> DashboardAnswer:
+        """Start serving the dashboard if necessary, and return its URLs."""
         async with self._changing:
             self._server = self._server or PageServer(self._make_api())
             return await self._server.open(self._nursery, request.port, request.read_only)
 
     async def close(self) -> StopAnswer:
+        """Stop serving the dashboard and invalidate its tokens."""
         async with self._changing:
             self._server = None
             self._nursery.cancel_scope.cancel()

@@ -1,4 +1,6 @@
-"""The endpoint for clients of OpenAI's protocol: on loopback, with a key for inference alone."""
+"""The OpenAI-compatible HTTP endpoint, served on loopback with an API key that allows only
+inference.
+"""
 
 from __future__ import annotations
 
@@ -24,9 +26,12 @@ if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
 FILE = "endpoint.json"
+"""Name of the file in the daemon's home that stores the port and API key of the inference
+endpoint.
+"""
 
 PORT = 7328
-"""Tried first."""
+"""Default port of the OpenAI-compatible endpoint; a free port is used if it is taken."""
 
 
 class _Saved(msgspec.Struct):
@@ -35,7 +40,11 @@ class _Saved(msgspec.Struct):
 
 
 class EndpointApi:
-    """Not served until its owner asks for it; from then on it keeps port and key over restarts."""
+    """The handler that opens a daemon's OpenAI-compatible endpoint.
+
+    The endpoint is off until the daemon's owner opens it. After that, its port and API key persist
+    across restarts.
+    """
 
     def __init__(
         self, context: DaemonContext, applications: Applications, make_api: Callable[[], ASGIApp]
@@ -48,6 +57,7 @@ class EndpointApi:
         self._changing = trio.Lock()
 
     async def restore(self) -> None:
+        """Reopen the endpoint at startup if it was open before; report a failure as an event."""
         path = self._context.home / FILE
         try:
             self._saved = msgspec.json.decode(path.read_bytes(), type=_Saved)
@@ -55,11 +65,15 @@ class EndpointApi:
         except FileNotFoundError:
             pass
         except (OSError, MeshError, *MALFORMED) as error:
-            message = f"the endpoint of {path} is not open ({error}); see: meshd model endpoint"
+            message = f"cannot reopen the endpoint in {path} ({error}); run: meshd model endpoint"
             self._context.driver.report(Note("cannot-listen", {"message": message}))
 
     async def open_endpoint(self, request: EndpointRequest) -> EndpointAnswer:
-        """Raises MeshError "cannot-listen"."""
+        """Open the endpoint, or change its port or key, and return its base URL and API key.
+
+        Raises:
+            MeshError: "cannot-listen" if the requested port cannot be bound.
+        """
         async with self._changing:
             saved = self._saved
             port = PORT if saved is None else saved.port
@@ -77,6 +91,7 @@ class EndpointApi:
         return EndpointAnswer(f"http://127.0.0.1:{port}/v1", key)
 
     async def _listen(self, port: int) -> int:
+        """Serve the endpoint on `port`, close the previous listener, and return the bound port."""
         life = trio.CancelScope()
         app = CapabilityGuard(self._make_api(), self._check)
 
@@ -95,8 +110,9 @@ class EndpointApi:
             token.encode(), self._saved.key.encode()
         ):
             raise MeshError(
-                "no-capability", "the key is wrong; this prints it: meshd model endpoint"
+                "no-capability",
+                "the API key is wrong; to print the right one, run: meshd model endpoint",
             )
         if operation != "infer":
-            message = "this key allows /v1/chat/completions and /v1/models alone"
+            message = "this key allows only /v1/chat/completions and /v1/models"
             raise MeshError("capability-refused", message)

@@ -1,4 +1,4 @@
-"""The event log: what happens to a daemon, as rows for people and programs; the newest are kept."""
+"""The daemon's event log: a ring buffer of recent notifications, formatted as JSON rows."""
 
 from __future__ import annotations
 
@@ -30,45 +30,58 @@ from meshd.sky.timescale import format_time
 from protocols.types import SECOND, Instant, LinkId, NodeId
 
 ROWS_MAX = 1_000
+"""Maximum number of recent events that the daemon keeps in memory for `meshd events`."""
 
 MARKED = ("node-", "link-up", "link-down", "job", "sky-", "model-")
-"""Kept apart for the dashboard, so that traffic does not push them out."""
+"""Name prefixes of the events shown on the dashboard's timeline.
+
+These events are kept in a separate buffer so that routine traffic does not evict them.
+"""
 
 NODE_FIELDS = ("node", "source", "author", "via")
-"""Fields of notes that are nodes."""
+"""Names of the `Note` fields that hold node ids, which the event log replaces with node names."""
 
 LINKS_MAX = 4_096
-"""Of so many links it is remembered where they led."""
+"""Maximum number of links whose peer is remembered, so that "link-down" events can name it."""
 
 
 def is_logged(notification: Notification) -> bool:
-    """Whether it is for the log file. The rest is traffic, for `meshd events` and `/metrics`."""
+    """Return whether a notification belongs in `daemon.log`.
+
+    Routine traffic and the steps of single shards do not. They appear only in `meshd events` and
+    `/metrics`.
+    """
     if isinstance(notification, ReportJob):
         return notification.shard is None
     return not isinstance(notification, _TRAFFIC)
 
 
 _TRAFFIC = (PayloadArrived, BlobStored, LetterKept, LetterSettled, LetterArrived, PlanLoaded)
+"""The notification types that count as routine traffic and are left out of `daemon.log`."""
 
 
 class EventLog:
-    """Sees every notification of a driver: counts it, and keeps the newest as rows."""
+    """An observer that counts every notification of a driver and keeps the most recent ones."""
 
     def __init__(self, context: DaemonContext) -> None:
         self._clock = context.clock
         self._driver = context.driver
         self._names = context.names
         self._rows: deque[tuple[Instant, bool, JsonObject | Notification]] = deque(maxlen=ROWS_MAX)
-        """When, and whether it is logged. Steps of shards become rows only when they are read."""
+        """The recent events, each as its time, whether it belongs in `daemon.log`, and its row.
+
+        Shard steps and stored blobs are frequent, so they are formatted only when they are read.
+        """
         self._marks: deque[SceneEvent] = deque(maxlen=ROWS_MAX)
         self._marked = 0
         self._ends: dict[LinkId, NodeId] = {}
         self.counts: Counter[str] = Counter()
-        """By event, since the start."""
+        """Number of events since the daemon started, by event name."""
         self.duplicates: dict[NodeId, Instant] = {}
-        """When two daemons were last seen with the key of a node."""
+        """The last time at which two daemons were seen using a node's key, by node id."""
 
     def on_notification(self, notification: Notification) -> None:
+        """Count a notification and add it to the buffer of recent events."""
         now = self._clock.now()
         logged = is_logged(notification)
         if not logged and isinstance(notification, (ReportJob, BlobStored)):
@@ -92,7 +105,10 @@ class EventLog:
         self._marked += 1
 
     def marks_since(self, count: int) -> tuple[list[SceneEvent], int]:
-        """The events for a time axis after the first `count`, and how many there have been."""
+        """Return the dashboard timeline's events after the first `count`, and their total so far.
+
+        The caller passes that total as `count` in its next call.
+        """
         return list(self._marks)[
             count - self._marked :
         ] if count < self._marked else [], self._marked
@@ -100,9 +116,10 @@ class EventLog:
     async def read(
         self, request: FollowRequest, for_log: bool = False
     ) -> AsyncIterator[JsonObject]:
-        """The rows that are kept, oldest first; with `follow` then each new one.
+        """Yield the buffered events, oldest first, and with `follow` each new event as it occurs.
 
-        A reader that is too slow misses some: a row "missed" says how many.
+        If the reader falls behind, events are dropped and a "missed" row gives their number. With
+        `for_log`, only events that belong in `daemon.log` are yielded.
         """
         follow = request.follow == "yes"
         with self._driver.subscribe(is_logged if for_log else lambda _: follow) as subscription:
@@ -125,7 +142,7 @@ class EventLog:
             del self._ends[next(iter(self._ends))]
 
     def _row(self, notification: Notification) -> JsonObject:
-        """Nodes go by name; payloads by their size."""
+        """Format a notification as a JSON row, with names for node ids and sizes for payloads."""
         name = self._names.name_of
         stamped = self._stamped
         match notification:

@@ -1,6 +1,7 @@
-"""Whether a job can be accepted: its names made ids, and refused at once if no node would run it.
+"""Admission control for jobs: validation, name resolution, and a check that some node can run them.
 
-Such a job would wait until its deadline.
+A job that no known node can run is refused at once, because it would otherwise wait until its
+deadline.
 """
 
 from __future__ import annotations
@@ -21,21 +22,26 @@ from meshd.trust.policy import TrustPolicy
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.features import accelerators_in, best_first, features_of
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec
+from protocols.record import Beacon
 from protocols.types import SECOND, Instant, NodeId
 
 _MISSING_MAX = 3
+"""Maximum number of blobs or nodes that one error message lists."""
 
 
 def admit(context: DaemonContext, raw: JsonObject) -> JobSpec:
-    """A job as a client sent it, made one that can be done here.
+    """Parse and validate a submitted job, and check that all its blobs are stored here.
 
-    Raises InputError, NotFound, or MeshError "no-candidates" where it is to follow the sky and this
-    daemon has none.
+    Raises:
+        InputError: "bad-job" if the job is invalid, or "blob-missing" if a blob is not stored.
+        NotFound: If the job names an unknown node or operator.
+        MeshError: "no-candidates" if the job must run over a region or in sunlight, but this daemon
+            has no constellation.
     """
     spec = read_spec(context, raw)
     if context.plan_source is None and (spec.placement.region is not None or spec.placement.sunlit):
         where = "over a region" if spec.placement.region is not None else "in sunlight"
-        message = f"it is to run {where}, and no orbits are known that say which node is there"
+        message = f"the job must run {where}, but no orbits are known"
         raise MeshError("no-candidates", f"{message}; start this daemon with --constellation")
     missing = [cid for cid in dict.fromkeys(spec.cids) if not context.blobs.has(cid)]
     if missing:
@@ -46,7 +52,12 @@ def admit(context: DaemonContext, raw: JsonObject) -> JobSpec:
 
 
 def read_spec(context: DaemonContext, raw: JsonObject) -> JobSpec:
-    """The same, whether its blobs are here or not. Raises InputError or NotFound."""
+    """Parse and validate a submitted job and resolve its names, without requiring its blobs.
+
+    Raises:
+        InputError: "bad-job" if the job is invalid.
+        NotFound: If the job names an unknown node or operator.
+    """
     try:
         spec = msgspec.convert(_resolve_nodes(raw, context.names), JobSpec)
     except msgspec.ValidationError as error:
@@ -56,10 +67,11 @@ def read_spec(context: DaemonContext, raw: JsonObject) -> JobSpec:
     return _resolve_placement(spec, context.node.trust.policy, context.clock.now())
 
 
-def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
-    """The nodes that may run a job. Raises MeshError "no-candidates" where they are too few.
+def _usable_beacons(context: DaemonContext, spec: JobSpec) -> dict[NodeId, Beacon]:
+    """Return the latest load beacon of each node that may be considered for a job.
 
-    Nodes that have left do not count, nor, without `verify`, those barred for wrong results.
+    Nodes that have left are omitted. So are nodes excluded for wrong results, unless the job
+    verifies its results.
     """
     node = context.node
     now = context.clock.now()
@@ -71,8 +83,20 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
         if node.membership.verdict(member) != "left"
         and (spec.verify != "none" or loads.reputation.trusts(member, ends_at))
     }
-    if context.me in beacons and not context.config.accepts_remote_jobs:  # it shows others no kinds
+    # A node that refuses remote jobs advertises no kinds, but still runs its own jobs.
+    if context.me in beacons and not context.config.accepts_remote_jobs:
         beacons[context.me] = replace(beacons[context.me], kinds=context.config.kinds)
+    return beacons
+
+
+def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
+    """Return the known nodes that are able and allowed to run a job.
+
+    Raises:
+        MeshError: "no-candidates" if there are none, or fewer than the job's `verify` setting
+            requires. The message says what is lacking.
+    """
+    beacons = _usable_beacons(context, spec)
     closed = [
         context.names.name_of(n)
         for n, beacon in beacons.items()
@@ -93,7 +117,7 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
             hint += "; each is drained, or needs --slots above 0"
         raise MeshError("no-candidates", message + hint)
     nodes = list(beacons)
-    refused = PlacementConstraints(node.router).permanent_reasons(spec, nodes)
+    refused = PlacementConstraints(context.node.router).permanent_reasons(spec, nodes)
     able_nodes = [n for n in nodes if n not in refused and beacons[n].slots and beacons[n].kinds]
     if len(refused) == len(nodes) or (features_of(spec) and len(able_nodes) < copies):
         first = next(iter(refused))
@@ -107,12 +131,19 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
 
 
 def needs_one_accelerator(spec: JobSpec) -> bool:
-    """Providers differ in the last bits, so copies that must be equal all run on one kind."""
+    """Return whether a job that allows any accelerator must be pinned to a single kind.
+
+    That is so if its results are verified by exact comparison, because different accelerators round
+    the last bits differently.
+    """
     return spec.accelerator == ANY_ACCELERATOR and spec.verify != "none" and not spec.tolerance
 
 
 def common_accelerator(context: DaemonContext, spec: JobSpec, nodes: list[NodeId]) -> str:
-    """The best one that enough of these nodes have for all copies of a shard."""
+    """Return the best accelerator that enough of `nodes` have to run every copy of a shard.
+
+    The fallback is the CPU.
+    """
     members = context.node.router.members
     copies = rule_of(spec.verify).copies
     counts = Counter(
@@ -122,7 +153,10 @@ def common_accelerator(context: DaemonContext, spec: JobSpec, nodes: list[NodeId
 
 
 def release_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
-    """Where too few nodes know the job's keys to guard it."""
+    """Return a warning if too few nodes run a release new enough to replicate the job's state.
+
+    A node can be one of a job's guardians only if it understands every key that the job uses.
+    """
     router = context.node.router
     features = features_of(spec)
     if not features:
@@ -133,13 +167,17 @@ def release_warnings(context: DaemonContext, spec: JobSpec) -> list[str]:
         return []
     keys = ", ".join(repr(name.removeprefix("job.")) for name in sorted(features))
     return [
-        f"only {able} of the {len(router.members)} nodes have a release that knows {keys}: the job "
-        f"has fewer than {wanted} guardians, and may not outlive the loss of one; upgrade the rest"
+        f"only {able} of the {len(router.members)} nodes run a release that supports {keys}: the "
+        f"job has fewer than {wanted} guardians and may be lost if one fails; upgrade the others"
     ]
 
 
 def _resolve_nodes(raw: JsonObject, names: NodeNames) -> JsonObject:
-    """Its sink and the nodes it may run on as ids. Raises as `NodeNames.find`."""
+    """Return a copy of a raw job in which the sink and the placement's nodes are node ids.
+
+    Raises:
+        MeshError: "unknown-node" or "ambiguous-node", as in `NodeNames.find`.
+    """
     resolved = dict(raw)
     placement = raw.get("placement")
     if isinstance(raw.get("sink"), str):
@@ -151,9 +189,10 @@ def _resolve_nodes(raw: JsonObject, names: NodeNames) -> JsonObject:
 
 
 def _resolve_placement(spec: JobSpec, policy: TrustPolicy, now: Instant) -> JobSpec:
-    """Its operator by id, and a region that moves from where it is now.
+    """Resolve a job's operator name to an id, and start an undated moving region at `now`.
 
-    Raises NotFound "unknown-operator".
+    Raises:
+        NotFound: "unknown-operator" unless exactly one trusted operator matches.
     """
     placement = spec.placement
     if name := placement.operator:
@@ -164,7 +203,7 @@ def _resolve_placement(spec: JobSpec, policy: TrustPolicy, now: Instant) -> JobS
         }
         if len(ids) != 1:
             known = ", ".join(each.name or each.id for each in policy.operators) or "none"
-            message = f"no operator {name!r} is trusted here; there is: {known}"
+            message = f"no operator {name!r} is trusted here; trusted operators: {known}"
             raise NotFound("unknown-operator", message)
         placement = replace(placement, operator=ids.pop())
     region = placement.region

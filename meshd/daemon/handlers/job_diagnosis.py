@@ -1,4 +1,4 @@
-"""Why a job has failed, or does not get on, for people."""
+"""Human-readable explanations of why a job has failed or is stalled."""
 
 from __future__ import annotations
 
@@ -6,8 +6,11 @@ from meshd.jobs.states import JobStatus, JobView, Phase
 
 
 def diagnose_job(view: JobView, gone: str = "") -> str:
-    """What a person should know; "" while nothing is wrong. `gone` is the name of its sink where
-    that is thought dead.
+    """Return a message that explains why a job failed or is stalled, or "" if there is none.
+
+    Args:
+        view: The job's current state.
+        gone: The name of the job's sink if that node is suspected or declared dead, else "".
     """
     if view.row.status in (JobStatus.COMPLETED, JobStatus.CANCELLED):
         return ""
@@ -15,10 +18,10 @@ def diagnose_job(view: JobView, gone: str = "") -> str:
     if view.row.code and (message := next(messages, "")):
         return message
     if shard := _differing(view):
-        return f"each run of shard {shard[0]} puts out something else: {shard[1]} runs, none alike"
+        return f"shard {shard[0]} gave a different output in each of its {shard[1]} runs"
     if gone and view.row.status is JobStatus.RUNNING:
-        takes_over = "if it stays so they go to the node that leads the job"
-        return f"{gone} is gone, where its results go; {takes_over}"
+        fallback = "unless it returns, they will go to the job's coordinator"
+        return f"{gone}, which should receive the results, is gone; {fallback}"
     waiting = [index for index, row in enumerate(view.rows) if row.phase is Phase.WAITING]
     if not waiting or not (view.unplaceable or view.row.code == "deadline"):
         return ""
@@ -27,16 +30,16 @@ def diagnose_job(view: JobView, gone: str = "") -> str:
     shards = "1 shard" if len(waiting) == 1 else f"{len(waiting)} shards"
     if view.row.status is JobStatus.RUNNING:
         first = min(waiting[0], view.size - 1)
-        return (
-            f"no node takes {shards} now; `meshd job explain {view.job} --shard {first}` says why"
-        )
-    return f"no node had taken {shards} by then"
+        explain = f"meshd job explain {view.job} --shard {first}"
+        return f"{shards} cannot be placed now; `{explain}` says why"
+    return f"{shards} had not been placed on any node when the job ended"
 
 
 def _differing(view: JobView) -> tuple[int, int] | None:
-    """A shard whose copies all have different outputs, and how many; a node's repeats aside.
+    """Find a shard whose verification runs all disagree; return it and the number of runs.
 
-    Two that differ are reported only when no other node is there to settle it.
+    Identical outputs from the same node count once. Three different outputs are needed, or two if
+    no further node is available to break the tie. Returns None if there is no such shard.
     """
     if not view.row.copies or view.row.spec.tolerance:
         return None

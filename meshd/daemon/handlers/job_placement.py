@@ -1,4 +1,4 @@
-"""Where the shards of a job went, or would go, and why other nodes are no candidates."""
+"""API handlers that explain where a shard was placed and predict where a job's shards would go."""
 
 from __future__ import annotations
 
@@ -31,19 +31,28 @@ from protocols.errors import NotFound
 from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec, StageSpec
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, JobId, NodeId
 
-SUSPECTED = "its neighbours doubt that it is alive"
+SUSPECTED = "its neighbours suspect that it has failed"
+"""Reason shown for a node that is not a placement candidate because it is suspected of failure."""
+
 LEFT = "it has left"
+"""Reason shown for a node that is not a placement candidate because it has left the mesh."""
 
 
 class PlacementApi:
-    """Goes by beacons and routes as they are between two events, and changes nothing."""
+    """The read-only handlers behind `meshd job explain` and `meshd job plan`.
+
+    They use the load beacons and routes that the node currently knows.
+    """
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
 
     def explain(self, job: str, request: ExplainRequest) -> PlacementExplanation:
-        """Every candidate that was considered when a shard was last placed, and why others were
-        not. Raises NotFound "unknown-job", "unknown-shard" or "forgotten".
+        """Explain a shard's latest placement: the nodes considered, and why the others are not.
+
+        Raises:
+            NotFound: "unknown-job" or "unknown-shard", or "forgotten" if this node has no record of
+                the placement decision.
         """
         context = self._context
         shard = request.shard
@@ -54,7 +63,7 @@ class PlacementApi:
         view = coordinator.find(known.job)
         placement = coordinator.placement_of(known.job, shard)
         if view is None or placement is None:
-            message = f"it is no longer known where else shard {shard} of {known.job} could run"
+            message = f"this daemon has no record of how shard {shard} of {known.job} was placed"
             raise NotFound("forgotten", message)
         placed_at, considered = placement
         spec = view.row.spec
@@ -82,8 +91,11 @@ class PlacementApi:
         )
 
     def plan(self, request: SubmitJobRequest) -> JobPlan:
-        """Where the runs of a job would go that is not submitted, when they would be done, and what
-        that would take. Raises InputError or NotFound where it could not be submitted.
+        """Predict the node, timing and energy of each run of a job, without submitting the job.
+
+        Raises:
+            InputError: If the job is invalid.
+            NotFound: If the job names an unknown node or operator.
         """
         return JobPlanner(self._context, read_spec(self._context, request.spec)).plan()
 
@@ -91,22 +103,24 @@ class PlacementApi:
 def excluded(
     context: DaemonContext, request: PlacementRequest, but: set[NodeId]
 ) -> list[ExcludedNode]:
-    """Nodes that are no candidates now, and the reason of each."""
+    """List every known node outside `but`, each with the reason why it would not be chosen now."""
     return [
         ExcludedNode(
             node=node,
             name=context.names.name_of(node),
             why=standing if isinstance(standing, str) else "others are nearer, or as good",
         )
-        for node, standing in standings(context, request, context.clock.now())
+        for node, standing in assess_nodes(context, request, context.clock.now())
         if node not in but
     ]
 
 
-def standings(
+def assess_nodes(
     context: DaemonContext, request: PlacementRequest, now: Instant
 ) -> list[tuple[NodeId, Candidate | str]]:
-    """Every node known, the nearest first, as a candidate or with the reason why it is none."""
+    """Pair each known node, nearest first, with its `Candidate` or the reason why it is
+    ineligible.
+    """
     node = context.node
     loads = context.node.scheduler.loads
     router = node.router
@@ -126,21 +140,27 @@ def standings(
 
 @dataclass(frozen=True, slots=True)
 class PlannedRun:
-    """A run of a shard at a node. Times count from now."""
+    """The predicted run of one shard on one node. All times are relative to now."""
 
     node: NodeId
     starts_ns: Duration
     ends_ns: Duration
     arrives_ns: Duration
+    """Time until the run's result reaches the job's sink."""
     why: str
-    """Why it is this node and not the next best."""
+    """The reason why this node was chosen over the next best one."""
     waits_ns: Duration
-    """Until the node could begin anything, and why."""
+    """Time until the node can start any new work."""
     waits_for: str
+    """The cause of the node's wait, as a phrase such as "has other work until 12:00"."""
 
 
 class JobPlanner:
-    """Plans one job. Its rows are its shards, and behind them the copies that check them."""
+    """A dry run of the placement of one job.
+
+    A row is one run of a shard. The first rows are the job's shards, and the rest are the copies
+    that verify their results.
+    """
 
     def __init__(self, context: DaemonContext, spec: JobSpec) -> None:
         self._context = context
@@ -149,18 +169,18 @@ class JobPlanner:
         self._scheduler = context.node.scheduler
         self._names = context.names
         self._sink = spec.sink or context.me
-        self._drawn = spec.verify.startswith("spot")
-        """Whether copies are drawn by chance once it is submitted."""
+        self._has_spot_checks = spec.verify.startswith("spot")
+        """Whether the job uses spot checks, whose copies are sampled only after submission."""
         count = len(spec.shards)
-        copies = () if self._drawn else sample_copies(spec.verify, count, Random(0))
+        copies = () if self._has_spot_checks else sample_copies(spec.verify, count, Random(0))
         self._shards: list[int] = [*range(count), *copies]
-        """The shard that each row runs."""
+        """The index of the shard that each row runs."""
         self._gangs = gangs_of(spec)
         self._runs: dict[int, PlannedRun] = {}
-        """By row; without those that no node takes."""
+        """The predicted run of each row, omitting rows that no node can take."""
 
     def plan(self) -> JobPlan:
-        """The job, run by run."""
+        """Place every run of the job and return the predicted schedule."""
         spec = self._spec
         for rows in grouped(spec, self._gangs, dict(enumerate(self._shards))):
             self._place(rows)
@@ -184,8 +204,12 @@ class JobPlanner:
     # --- nodes ----------------------------------------------------------------------------------
 
     def _place(self, rows: list[int]) -> None:
-        """Find nodes for rows that run the same, behind those whose outputs they take."""
-        nodes = standings(self._context, self._request(rows), self._now)
+        """Choose nodes for the rows of one stage, or of pipelines of one kind, and record their
+        runs.
+
+        The rows that produce their inputs must have been placed already.
+        """
+        nodes = assess_nodes(self._context, self._request(rows), self._now)
         able = [standing for _, standing in nodes if isinstance(standing, Candidate)]
         if self._spec.placement == PlacementSpec():
             able = able[:NEAREST_MAX]
@@ -213,7 +237,12 @@ class JobPlanner:
             )
 
     def _place_gangs(self, rows: list[int], table: CandidateTable) -> Iterator[PlacementRound]:
-        """Whole pipelines: each row, when each node would have its result there, and its node."""
+        """Place whole pipelines, whose shards must get their nodes together (gang scheduling).
+
+        Yields:
+            Each row, the time at which its result would arrive from each candidate, and the index
+                of the chosen candidate or None.
+        """
         lots = [
             Lot(
                 self._work_ns(row),
@@ -230,7 +259,10 @@ class JobPlanner:
     def _place_each(
         self, rows: list[int], table: CandidateTable, able: list[Candidate]
     ) -> Iterator[PlacementRound]:
-        """Each row for itself, as in `_place_gangs`; a shard's copies one after the other."""
+        """Place rows independently, longest first, yielding the same tuples as `_place_gangs`.
+
+        Copies of one shard are placed in successive rounds, so that each gets a different node.
+        """
         places = from_beacons(table, len(rows), self._inputs_ns(rows))
         constraints = PlacementConstraints(self._context.node.router)
         index_of = {node: index for index, node in enumerate(table.nodes)}
@@ -240,9 +272,9 @@ class JobPlanner:
             request = self._request(sorted(first.values()))
             rows = [row for row in rows if row not in request.shards]
             for group, allowed in constraints.eligible_groups(request, able, self._now):
-                barred = index_of.keys() - {candidate.node for candidate in allowed}
+                ineligible = index_of.keys() - {candidate.node for candidate in allowed}
                 for row in sorted(group, key=lambda row: -self._work_ns(row)):
-                    declined = barred.union(request.declined[row]) & index_of.keys()
+                    declined = ineligible.union(request.declined[row]) & index_of.keys()
                     work_ns = self._work_ns(row)
                     ends = places.ends_ns(work_ns, [index_of[node] for node in declined])
                     at = places.assign(work_ns, ends, last_ns=last_ns)
@@ -250,7 +282,10 @@ class JobPlanner:
                     yield row, ends, at
 
     def _request(self, rows: list[int]) -> PlacementRequest:
-        """What is looked for, for rows that run the same; a node runs no copy of its own shard."""
+        """Build the placement request for rows that run the same program.
+
+        Each row excludes the nodes that already have a run of the same shard.
+        """
         nodes_of: dict[int, list[NodeId]] = {}
         for row, run in self._runs.items():
             nodes_of.setdefault(self._shards[row], []).append(run.node)
@@ -272,11 +307,11 @@ class JobPlanner:
         return self._spec.work(self._shard(row))
 
     def _work_ns(self, row: int) -> Duration:
-        """What it takes, by what such work took."""
+        """Estimate a row's run time from the measured run times of similar shards."""
         return self._scheduler.coordinator.broker.expect(self._work(row), self._shard(row))
 
     def _inputs_ns(self, rows: list[int]) -> Duration:
-        """When all outputs that these rows take are there."""
+        """Return the time until all shards whose outputs these rows consume have finished."""
         taken = {shard for row in rows for shard in self._shard(row).takes}
         ends = (run.ends_ns for row, run in self._runs.items() if self._shards[row] in taken)
         return max(ends, default=0)
@@ -304,27 +339,29 @@ class JobPlanner:
         )
 
     def _energy_j(self, run: PlannedRun) -> float | None:
-        """By what a slot of the node draws; None where it does not say."""
+        """Estimate a run's energy from the node's power per slot; None if it reports no power."""
         member = self._context.node.router.members.get(run.node)
         slot_w = member.presence.slot_w if member else None
         return None if slot_w is None else slot_w * (run.ends_ns - run.starts_ns) / SECOND
 
     def _why(self, second: NodeId, slower_ns: Duration) -> str:
-        """Why it is the first and not the second."""
+        """Explain why the chosen node beat the runner-up `second`, which is `slower_ns` slower."""
         if slower_ns >= NEVER_NS // 2:
             spread = self._spec.placement.spread
             return f"spread over {spread}" if spread else "no other node takes it"
         if slower_ns < 0:
-            return "the whole pipeline ends first so" if self._gangs else IN_TIME
+            return "the whole pipeline finishes soonest this way" if self._gangs else IN_TIME
         return f"{self._names.name_of(second)} would be {slower_ns / MILLISECOND:.0f} ms slower"
 
     def _remarks(self) -> Iterator[str]:
-        """What would keep the job from being done by its deadline, and what is left to chance."""
+        """Yield remarks on runs that cannot be placed, a missed deadline, and random spot
+        checks.
+        """
         spec = self._spec
         missing = len(self._shards) - len(self._runs)
         if missing:
             runs = f"{missing} of {len(self._shards)} runs"
-            yield f"no node takes {runs} now: they would wait for one"
+            yield f"{runs} cannot be placed now: they would wait for a node"
         limit_ns = spec.deadline_s * SECOND
         late = {row: run for row, run in self._runs.items() if run.arrives_ns > limit_ns}
         if late:
@@ -335,17 +372,17 @@ class JobPlanner:
             elif run.arrives_ns - run.waits_ns <= limit_ns:
                 why = f": {self._names.name_of(run.node)} {run.waits_for}"
             yield (
-                f"it would not be done in time: the result of shard {self._shards[row]} is there "
-                f"after {run.arrives_ns / SECOND:.1f} s, and the job may take "
+                f"it would not be done in time: the result of shard {self._shards[row]} arrives "
+                f"after {run.arrives_ns / SECOND:.1f} s, and the job's deadline is "
                 f"{spec.deadline_s:g} s{why}"
             )
-        if self._drawn:
+        if self._has_spot_checks:
             share = float(spec.verify.partition(":")[2])
-            yield f"{share:.0%} of the shards, drawn by chance, would be run by another node too"
+            yield f"{share:.0%} of the shards, chosen at random, would also run on another node"
 
 
 def _waits_for(candidate: Candidate, now: Instant) -> str:
-    """What keeps a node from beginning at once, for people."""
+    """Describe why a node cannot start work at once, as a phrase that follows the node's name."""
     power = candidate.power
     if power is not None and power.begins_at > now:
         return f"has too little power, or is too warm, until {format_time(power.begins_at)}"

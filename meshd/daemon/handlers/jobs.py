@@ -1,4 +1,4 @@
-"""Jobs that are submitted, watched and read through one daemon."""
+"""API handlers that submit, inspect, watch and cancel jobs, and return their results and logs."""
 
 from __future__ import annotations
 
@@ -49,22 +49,30 @@ from protocols.jobspec import JobSpec
 from protocols.types import MILLISECOND, SECOND, Cid, JobId, NodeId
 
 ANSWER_S = 10.0
+"""Timeout for the node to accept a submitted job or to complete a cancellation."""
 
 INLINE_OUTPUT_BYTES_MAX = 2_048
+"""Maximum size of a shard output that is included in a result response, besides its CID."""
 
-LOOK_S = 1.0
-"""How often a watched job is looked at when nothing was reported."""
+POLL_S = 1.0
+"""Interval at which a watched job is polled when no notification about it arrives."""
 
 GATHER_S_PER_SHARD = 1e-5
-"""Steps are sent together, with one count of the job's shards: that takes a tenth of this."""
+"""Time per shard of a job for which its progress events are batched before they are streamed.
+
+Each batch needs one pass over the job's shards, which takes about a tenth of this time.
+"""
 
 _JOB_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,39}", re.ASCII)
+"""Pattern of a valid job id: 1 to 40 letters, digits, ".", "_" or "-", starting alphanumeric."""
 
 
 def find_job(context: DaemonContext, name: str) -> JobView:
-    """The job of this id, or of the one id that begins so.
+    """Return the job with the given id or unique id prefix.
 
-    Raises NotFound "unknown-job", InputError "ambiguous-job".
+    Raises:
+        NotFound: "unknown-job" if no job matches.
+        InputError: "ambiguous-job" if the prefix matches several jobs.
     """
     scheduler = context.node.scheduler
     view = scheduler.find(JobId(name)) or scheduler.find(_match(name, scheduler.names()))
@@ -77,14 +85,16 @@ def _match(name: str, known: Collection[JobId]) -> JobId:
         return JobId(name)
     matches = sorted({job for job in known if name and job.startswith(name)})
     if len(matches) > 1:
-        raise InputError("ambiguous-job", f"{name!r} begins {len(matches)} job ids; give more")
+        raise InputError("ambiguous-job", f"{name!r} matches {len(matches)} jobs; give a longer id")
     if not matches:
         raise NotFound("unknown-job", f"no job {name!r} here; `meshd job ls` lists them")
     return matches[0]
 
 
 class JobsApi:
-    """Jobs are read between events; orders go in as events."""
+    """The handlers for `/v1/jobs`, which read the scheduler's state and post commands to
+    the node.
+    """
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
@@ -93,39 +103,45 @@ class JobsApi:
         self._scheduler = context.node.scheduler
 
     def all(self) -> list[JobSummary]:
-        """Every job this daemon accepted, the newest first."""
+        """List every job that this daemon has accepted, newest first."""
         views = self._scheduler.jobs()
         newest = sorted(views, key=lambda view: (-view.row.submitted_at, view.job))
         return [self._summary(view) for view in newest]
 
     def get(self, job: str) -> JobDetail:
-        """One job, shard by shard."""
+        """Return a job's summary together with the status of each shard."""
         view = self._find(job)
         shards = [self._shard(view.row.spec, shard) for shard in view.shards]
         return JobDetail(**asdict(self._summary(view)), shard_list=shards)
 
     def receipt(self, job: str) -> JobReceipt:
-        """What the results of a job have cost."""
+        """Return the time, energy and traffic that a job's results have cost so far."""
         return receipt_of(self._find(job), self._names)
 
     def check(self, request: SubmitJobRequest) -> JobCheck:
-        """Raises what `submit` would, before large files are sent."""
+        """Validate a job without submitting it, so that a client can fail before uploading blobs.
+
+        Raises:
+            MeshError: As `submit` does for an invalid job or one that no node can run.
+        """
         spec = read_spec(self._context, request.spec)
         if self._scheduler.find(JobId(request.id or "")) is None:
             check_candidates(self._context, spec)
         return JobCheck(release_warnings(self._context, spec))
 
     async def submit(self, request: SubmitJobRequest) -> SubmittedJob:
-        """Accept a job. The same id again, with the same job, is the same job.
+        """Submit a job and return once it is accepted. Resubmitting it with its id is idempotent.
 
-        Raises InputError "bad-job", "blob-missing" or "bad-job-id", MeshError "no-candidates" when
-        no node runs such work, "job-exists" or "book-full".
+        Raises:
+            InputError: "bad-job", "bad-job-id" or "blob-missing".
+            MeshError: "no-candidates" if no node can run the job, "job-exists" if a different job
+                has this id, or "book-full" if the daemon holds too many jobs.
         """
         if request.id is not None and not _JOB_ID.fullmatch(request.id):
-            message = f"{request.id!r} is no job id: 1 to 40 letters, digits and . _ -"
+            message = f"{request.id!r} is not a valid job id: use 1 to 40 letters, digits and . _ -"
             raise InputError("bad-job-id", message)
         job = JobId(request.id or secrets.token_hex(8))
-        for data in request.blobs:  # on disk before the job's row is
+        for data in request.blobs:  # these are flushed before the job's row is committed
             self._driver.post(BlobStored(self._context.blobs.hold(data), len(data)))
         spec = admit(self._context, request.spec)
         known = self._scheduler.find(job)
@@ -133,7 +149,9 @@ class JobsApi:
             if needs_one_accelerator(spec):
                 spec = replace(spec, accelerator=known.row.spec.accelerator)
             if known.row.spec != spec:
-                raise MeshError("job-exists", f"{job} is another job; give this one another id")
+                raise MeshError(
+                    "job-exists", f"a different job has the id {job}; choose another id"
+                )
             return SubmittedJob(**asdict(self._summary(known)), existing=True, warnings=[])
         nodes = check_candidates(self._context, spec)
         if needs_one_accelerator(spec):
@@ -159,10 +177,15 @@ class JobsApi:
         raise MeshError("time-out", f"the job was not accepted within {ANSWER_S:g} s")
 
     async def cancel(self, job: str) -> JobSummary:
-        """End a job. Raises MeshError "not-running" or "not-leading"."""
+        """Cancel a running job and return its summary.
+
+        Raises:
+            MeshError: "not-running" if the job has ended, or "not-leading" if another node is its
+                coordinator.
+        """
         view = self._find(job)
         if view.row.status is not JobStatus.RUNNING:
-            raise MeshError("not-running", f"{view.job} is over: it {_ended(view)}")
+            raise MeshError("not-running", f"{view.job} has already ended: it {_ended(view)}")
         if self._scheduler.coordinator.find(view.job) is None:
             leader = self._names.name_of(self._scheduler.replicator.members_of(view.job)[0])
             raise MeshError("not-leading", f"{leader} leads {view.job} now; cancel it there")
@@ -173,10 +196,12 @@ class JobsApi:
         return self._summary(self._find(view.job))
 
     def result(self, job: str, request: ResultRequest) -> list[JobOutput]:
-        """The outputs of a finished job whose results end here, in order of shards.
+        """Return the outputs of a job whose sink is this node, in shard order.
 
-        Raises NotFound "result-elsewhere" naming the sink, MeshError "not-finished" or
-        "job-failed".
+        Raises:
+            NotFound: "result-elsewhere" if another node is the sink; the message names it.
+            MeshError: "not-finished" or "job-failed" if outputs are missing, unless the request
+                asks for partial results.
         """
         rows = self._scheduler.sink.by_job
         name = JobId(job) if job in rows else _match(job, {*rows, *self._scheduler.names()})
@@ -198,7 +223,7 @@ class JobsApi:
             kinds: dict[int, str | None] = {
                 i: spec.work(spec.shards[i]).kind for i in view.result_shards
             }
-        else:  # of a job with stages, only its guardians know the numbers of missing shards
+        else:  # if a job has stages, only its guardians know which shard numbers are missing
             kinds = dict.fromkeys(range(total) if max(outputs) < total else ())
             kinds |= {shard: row.kind for shard, row in outputs.items()}
         return [
@@ -218,7 +243,7 @@ class JobsApi:
     # --- streams --------------------------------------------------------------------------------
 
     def watch(self, job: str, request: WatchRequest) -> AsyncIterator[JsonObject]:
-        """The job as it is, then each change, until it has ended. A slow reader misses some."""
+        """Stream a job's current state, then each change until it ends. Slow readers miss some."""
         return self._watch(self._find(job).job, steps=request.steps == "yes")
 
     async def _watch(self, job: JobId, *, steps: bool) -> AsyncIterator[JsonObject]:
@@ -233,7 +258,7 @@ class JobsApi:
             yield {"event": "now", **summary}
             while view.row.status is JobStatus.RUNNING:
                 reports: list[Notification] = []
-                with trio.move_on_after(LOOK_S):
+                with trio.move_on_after(POLL_S):
                     reports.append(await subscription.next())
                     await trio.sleep(GATHER_S_PER_SHARD * view.size * steps)
                 view = self._find(job)
@@ -244,8 +269,12 @@ class JobsApi:
             yield {"event": "ended", **summary}
 
     async def run(self, request: SubmitJobRequest) -> AsyncIterator[JsonObject]:
-        """Submit a job: a line when it is accepted, and one when it has ended, with its `outputs`
-        if they are here. Raises as `submit`.
+        """Submit a job and stream two rows: one when it is accepted and one when it has ended.
+
+        The second row includes the job's `outputs` if they were delivered to this node.
+
+        Raises:
+            MeshError: If the job is refused, as in `submit`.
         """
         return self._run(await self.submit(request))
 
@@ -253,12 +282,14 @@ class JobsApi:
         yield {"event": "accepted", **asdict(accepted)}
         async for row in self._watch(JobId(accepted.job), steps=False):
             if row["event"] == "ended":
-                with suppress(MeshError):  # a request for the result says why
+                with suppress(MeshError):  # the client gets the error if it asks for the result
                     row["outputs"] = self.result(accepted.job, ResultRequest(data="yes"))
                 yield row
 
     def logs(self, job: str, request: LogsRequest) -> AsyncIterator[JobLogLine]:
-        """What its shards wrote to standard error; with `follow` what they write till its end."""
+        """Stream the standard error of a job's shards; with `follow`, continue until the
+        job ends.
+        """
         return self._logs(self._find(job).job, request)
 
     async def _logs(self, job: JobId, request: LogsRequest) -> AsyncIterator[JobLogLine]:
@@ -287,7 +318,7 @@ class JobsApi:
                     )
                 if over or request.follow == "no":
                     return
-                with trio.move_on_after(LOOK_S):
+                with trio.move_on_after(POLL_S):
                     await subscription.next()
 
     # --- answers --------------------------------------------------------------------------------
@@ -301,7 +332,7 @@ class JobsApi:
         ends_at = row.submitted_at + round(row.spec.deadline_s * SECOND)
         sink = name(view.sink)
         gone = sink if view.sink in self._context.node.router.suspects else ""
-        # This daemon alone coordinates a job that is not replicated.
+        # A job that is not replicated has this daemon as its only guardian.
         guardians = self._scheduler.replicator.members_of(view.job) or (self._context.me,)
         return JobSummary(
             job=view.job,
@@ -325,7 +356,11 @@ class JobsApi:
         )
 
     def _running(self, view: JobView) -> int:
-        """Exact for this node. Others report no starts: there the shards fill the slots."""
+        """Estimate how many of a job's shards are running rather than queued.
+
+        The count is exact for this node. Other nodes do not report when a shard starts, so each is
+        assumed to run as many of its shards as it has slots.
+        """
         if view.row.status is not JobStatus.RUNNING:
             return 0
         held = Counter(row.holder for row in view.rows[: view.size] if row.phase is Phase.HELD)
@@ -377,13 +412,14 @@ class JobsApi:
 
 
 def _run(view: JobView, number: int | None) -> tuple[int | None, bool]:
-    """The shard that a row of a job runs, and whether to check another run."""
+    """Map a job's row number to its shard index and whether the row is a verification copy."""
     if number is None or number < view.size:
         return number, False
     return view.row.copies[number - view.size], True
 
 
 def _ended(view: JobView) -> str:
+    """Describe how a job ended, as a phrase such as "was cancelled" that follows its id."""
     match view.row.status:
         case JobStatus.CANCELLED:
             return "was cancelled"

@@ -1,4 +1,4 @@
-"""Letters that applications send and read through one daemon."""
+"""API handlers that send and receive letters, the durable messages between applications."""
 
 from __future__ import annotations
 
@@ -31,29 +31,39 @@ from protocols.forward import PacketIds
 from protocols.types import SECOND, PacketId
 
 LIFETIME_MAX_S = 7 * 86_400.0
+"""Maximum lifetime that a sender may give a letter before it expires undelivered."""
+
 WAIT_MAX_S = 170.0
-"""A client waits so long for one answer, and asks again."""
+"""Maximum duration of one long poll; a client that wants to wait longer repeats its request."""
 
 READ_MAX = 64
-"""Letters in one answer: at most 17 MB."""
+"""Maximum number of letters in one response, which limits their total size to 17 MB."""
 
 NAME_MAX = 128
+"""Maximum number of characters in the port name or stream name of a letter."""
 
 RETURN_S = 0.1
-"""A reader that may not wait still gives one that has just ended this long to return its letter."""
+"""Minimum time that a claim waits for a letter while other readers hold claims.
+
+It gives a reader that has just disconnected time to release its letter.
+"""
 
 _REFUSALS = {
     "letters-full": (
-        "as many letters wait here for this node or port as may (`meshd letters` lists them); "
+        "too many letters to this node or port are undelivered (`meshd letters` lists them); "
         "try again later"
     ),
-    "letter-too-large": f"a letter has at most {LETTER_BYTES_MAX} bytes; put more into a blob",
-    "duplicate-id": "a letter of this id is being sent already",
+    "letter-too-large": f"a letter has at most {LETTER_BYTES_MAX} bytes; send more as a blob",
+    "duplicate-id": "a letter with this id is already being sent",
 }
+"""The error message for each code with which the node can refuse a newly posted letter."""
 
 
 class LettersApi:
-    """Waits for what comes of letters. What it answers is on disk here, or at the receiver."""
+    """The handlers for a daemon's outbox and mailbox.
+
+    A letter is acknowledged to the client only once it is on disk, here or at its destination.
+    """
 
     def __init__(self, context: DaemonContext) -> None:
         self._clock = context.clock
@@ -63,21 +73,26 @@ class LettersApi:
         self._letters = context.node.letters
         self._ids = PacketIds(context.me, "p")
         self._claimed: set[int] = set()
-        """Letters that a reader has."""
+        """Mailbox numbers of the letters that a reader has claimed and not yet released."""
         self._waiting: dict[trio.CancelScope, str] = {}
-        """Readers without a letter, and their ports."""
+        """The port of each reader that is waiting for a letter, keyed by the scope that
+        wakes it.
+        """
 
     # --- sending --------------------------------------------------------------------------------
 
     async def send(self, request: SendLetterRequest, letter: bytes) -> SentLetter:
-        """Post a letter; answers once it is on disk here, or its receipt came, or `wait_s` is over.
+        """Store a letter in the outbox, wait up to `wait_s` for its delivery, and return its state.
 
-        Raises InputError "bad-request", NotFound, or MeshError with why it was not kept.
+        Raises:
+            InputError: "bad-request" for an invalid parameter, or "letter-too-large".
+            NotFound: "unknown-node" if the destination is unknown.
+            MeshError: If the letter cannot be stored, for example "letters-full" or "disk-full".
         """
         _check_names(request.port, request.stream)
         _check_wait(request.wait_s)
         if not 0 < request.lifetime_s <= LIFETIME_MAX_S:
-            message = f"a letter lives for more than 0 s and at most {LIFETIME_MAX_S:g} s"
+            message = f"a letter's lifetime must be above 0 s and at most {LIFETIME_MAX_S:g} s"
             raise InputError("bad-request", message)
         node = self._names.find(request.to)
         self._context.check_store(len(letter))
@@ -96,7 +111,12 @@ class LettersApi:
         return self._sent(name)
 
     async def get(self, letter: str, request: WaitRequest) -> SentLetter:
-        """How a letter that was posted here stands; waits for its end. Raises NotFound."""
+        """Return the state of a letter sent from here, waiting up to `wait_s` while it is in
+        transit.
+
+        Raises:
+            NotFound: "unknown-letter" if this daemon has no record of the letter.
+        """
         _check_wait(request.wait_s)
         name = PacketId(letter)
         with self._subscribe(name) as subscription:
@@ -116,14 +136,17 @@ class LettersApi:
     def _sent(self, letter: PacketId) -> SentLetter:
         state = self._letters.outbox.state(letter)
         if state is None:
-            message = f"no letter {letter!r} was posted here since this daemon started, or long ago"
+            message = (
+                f"no record of letter {letter!r}: it was not sent from here, or was sent long ago "
+                "or before this daemon restarted"
+            )
             raise NotFound("unknown-letter", message)
         state = "delivered" if state == "ok" else state
         refused = self._letters.outbox.refusals.get(letter, "")
         return SentLetter(letter=letter, state=cast("LetterState", state), refused=refused)
 
     def pending(self) -> list[PendingLetter]:
-        """Those posted here that are not delivered yet, oldest first."""
+        """List the outgoing letters that have not been delivered yet, oldest first."""
         return [
             PendingLetter(
                 letter=sending.posted.letter.id,
@@ -142,25 +165,28 @@ class LettersApi:
     # --- reading --------------------------------------------------------------------------------
 
     async def receive(self, request: MailRequest) -> list[ReceivedLetter]:
-        """The oldest letters to a port that were not taken; waits for a first one.
+        """Return the oldest letters in a port's mailbox, waiting up to `wait_s` if it is empty.
 
-        A program that reads a letter and ends before it is taken will read it again.
+        The letters stay in the mailbox until `take` removes them. Delivery is therefore at least
+        once: a program that crashes before calling `take` reads the letter again.
         """
         port = request.port
         mailbox = self._letters.mailbox
         _check_names(port)
         _check_wait(request.wait_s)
         if not 1 <= request.count <= READ_MAX:
-            raise InputError("bad-request", f"1 to {READ_MAX} letters are read at once")
+            raise InputError("bad-request", f"count must be from 1 to {READ_MAX}")
         with self._arrivals(port) as subscription, trio.move_on_after(request.wait_s):
             while not mailbox.unread(port):
                 await subscription.next()
         return [self._received(*item) for item in mailbox.unread(port)[: request.count]]
 
     def claim(self, request: NextLetterRequest) -> AsyncIterator[ReceivedLetter]:
-        """The oldest letter that no other reader has, or nothing after `wait_s`.
+        """Claim a port's oldest unclaimed letter, hiding it from other readers, and stream it.
 
-        The answer stays open. If the client closes it before the letter is taken, that goes back.
+        The stream is empty if no letter arrives within `wait_s`. Otherwise it stays open after the
+        letter. If the client closes it without calling `take`, the letter is released to other
+        readers.
         """
         _check_names(request.port)
         _check_wait(request.wait_s)
@@ -183,6 +209,9 @@ class LettersApi:
                     scope.cancel()
 
     async def _unclaimed(self, port: str) -> tuple[int, StoredLetter]:
+        """Wait until a port has an unclaimed letter, and return the oldest with its
+        mailbox number.
+        """
         with self._arrivals(port) as subscription:
             while True:
                 for number, stored in self._letters.mailbox.unread(port):
@@ -215,9 +244,13 @@ class LettersApi:
         )
 
     async def take(self, number: int) -> LetterTakenAnswer:
-        """Forget a letter that was read. Raises NotFound when there is none of this number."""
+        """Acknowledge a received letter, which deletes it from the mailbox.
+
+        Raises:
+            NotFound: "unknown-letter" if the mailbox has no letter with this number.
+        """
         if self._letters.mailbox.find(number) is None:
-            message = f"no letter {number} waits here: it was taken, or never came"
+            message = f"letter {number} is not in the mailbox: it was taken, or never came"
             raise NotFound("unknown-letter", message)
         self._driver.post(LetterTaken(number))
         await self._driver.wait_until(lambda: self._letters.mailbox.find(number) is None)
@@ -226,10 +259,10 @@ class LettersApi:
 
 def _check_names(port: str, stream: str = "") -> None:
     if not 0 < len(port) <= NAME_MAX or len(stream) > NAME_MAX:
-        message = f"a port has 1 to {NAME_MAX} characters, a stream at most as many"
+        message = f"a port name must have 1 to {NAME_MAX} characters, a stream at most {NAME_MAX}"
         raise InputError("bad-request", message)
 
 
 def _check_wait(wait_s: float) -> None:
     if not 0 <= wait_s <= WAIT_MAX_S:
-        raise InputError("bad-request", f"wait_s is 0 to {WAIT_MAX_S:g}")
+        raise InputError("bad-request", f"wait_s must be from 0 to {WAIT_MAX_S:g}")

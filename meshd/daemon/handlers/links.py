@@ -1,4 +1,7 @@
-"""Links that a person asks for, and round trips measured beside their predictions."""
+"""API handlers for `connect`, `disconnect`, `ping` and `trace`.
+
+Ping and trace report each measured round-trip time next to the router's prediction.
+"""
 
 from __future__ import annotations
 
@@ -32,22 +35,31 @@ from protocols.forward import PacketIds
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId, PacketId
 
 RoundTrip: TypeAlias = tuple[Prediction, Prediction]
-"""There and back."""
+"""The predicted routes of a round trip: to the destination, then back."""
 
 CONNECT_S = 10.0
+"""Timeout for `meshd connect` to establish a link."""
+
 INTRODUCTION_S = 1.0
-"""How long after a link is up its node's name is waited for."""
+"""Time for which `connect` waits, once the link is up, to learn the peer's name by gossip."""
 
 DISCONNECT_S = 2.0
+"""Maximum time for which `meshd disconnect` waits for the link to close."""
 
 ANSWER_S = 10.0
-"""What the software of all hops may take beyond the predicted round trip, in real seconds."""
+"""Real seconds that a ping waits beyond its predicted round-trip time, to allow for processing."""
 
 WAIT_MAX_S = 30.0
-"""A ping that would wait longer than this for a contact is not sent."""
+"""Longest predicted round-trip time, in real seconds, for which a ping is sent at all.
+
+A longer one means that the ping would have to wait for a future contact.
+"""
 
 COUNT_MAX = 100
+"""Maximum number of pings in one request."""
+
 INTERVAL_MAX_S = 60.0
+"""Maximum interval between the pings of one request."""
 
 _FAILURES = (
     "link-failed",
@@ -58,10 +70,11 @@ _FAILURES = (
     REFUSED,
     *CERTIFICATE_ERRORS,
 )
+"""Codes of the notes by which the node reports that an attempt to connect has failed."""
 
 
 class LinksApi:
-    """Gives orders to one daemon's node, and waits for what comes of them."""
+    """The handlers that create and remove standing links and measure round trips to other nodes."""
 
     def __init__(self, context: DaemonContext, answer_s: float = ANSWER_S) -> None:
         self._context = context
@@ -76,10 +89,13 @@ class LinksApi:
     # --- links ----------------------------------------------------------------------------------
 
     async def connect(self, request: ConnectRequest) -> ConnectAnswer:
-        """A standing link to the daemon at an address; it is kept up until `disconnect`.
+        """Open a standing link to the daemon at an address; it is maintained until `disconnect`.
 
-        Raises InputError for the address, else MeshError with why it failed; a failed one is not
-        kept.
+        If the first attempt fails, the link is forgotten and not retried.
+
+        Raises:
+            InputError: If the address is invalid or is this daemon's own.
+            MeshError: If no link comes up; the code gives the reason.
         """
         node, address = validate_address(request.address)
         if node == self._me:
@@ -91,7 +107,7 @@ class LinksApi:
         def concerned(notification: Notification) -> bool:
             if not isinstance(notification, Note) or notification.fields.get("node") != node:
                 return False
-            dialled = str(notification.fields.get("message"))  # an earlier dial may end only now
+            dialled = str(notification.fields.get("message"))  # may be from an earlier dial
             return not dialled.startswith("/") or dialled.startswith(address)
 
         def settled() -> bool:
@@ -111,7 +127,7 @@ class LinksApi:
             raise _connect_failure(address, [note for note in notes if note.code in _FAILURES])
         warnings = []
         if any(note.code == "sky-mismatch" for note in notes):
-            warnings.append("its sky or link policy is not ours: only standing links join the two")
+            warnings.append("the nodes differ in sky or link policy: only standing links join them")
         if problem := clock_mismatch(self._context, link):
             warnings.append(f"{problem.message}; {problem.advice}")
         return ConnectAnswer(
@@ -123,7 +139,7 @@ class LinksApi:
         )
 
     async def disconnect(self, request: NodeRequest) -> DisconnectAnswer:
-        """End a standing link for good. A planned link stays while its contact does."""
+        """Remove the standing link to a node. A planned link stays up until its contact ends."""
         neighbours = self._node.neighbours
         linked = {neighbour.node for neighbour in neighbours.view()}
         node = self._names.find(request.node, linked)
@@ -144,11 +160,13 @@ class LinksApi:
     # --- round trips ----------------------------------------------------------------------------
 
     async def ping(self, request: PingRequest) -> PingAnswer:
-        """Round trips to a node, one after another, each with a prediction of its own."""
+        """Ping a node `count` times in turn, reporting each measured and predicted
+        round-trip time.
+        """
         count = request.count
         interval_s = request.interval_s
         if not (1 <= count <= COUNT_MAX and 0 <= interval_s <= INTERVAL_MAX_S):
-            message = f"a ping is 1 to {COUNT_MAX} times, 0 to {INTERVAL_MAX_S:g} s apart"
+            message = f"the count must be 1 to {COUNT_MAX}, the interval 0 to {INTERVAL_MAX_S:g} s"
             raise InputError("bad-request", message)
         node = self._names.find(request.node)
         rows = []
@@ -166,7 +184,10 @@ class LinksApi:
         )
 
     async def trace(self, request: NodeRequest) -> TraceAnswer:
-        """One round trip, hop by hop. Only the answer's own hops are known: they lead back."""
+        """Ping a node once and report the timing of each hop.
+
+        Only the hops of the return path are measured, because the reply records only its own path.
+        """
         node = self._names.find(request.node)
         name = self._names.name_of
         trip, answer, sent = await self._round_trip(node)
@@ -187,7 +208,9 @@ class LinksApi:
         )
 
     def _hops(self, answer: PayloadArrived, back: Prediction | None) -> list[TracedHop]:
-        """Each node on the way back, with ms since the answer left its sender."""
+        """List each node on a reply's path, with the measured and predicted ms since it
+        was sent.
+        """
         left = answer.arrived[0]
         predicted: list[float | None] = [None] * len(answer.hops)
         if back is not None and back.path == answer.hops:
@@ -208,7 +231,15 @@ class LinksApi:
     async def _round_trip(
         self, node: NodeId
     ) -> tuple[RoundTrip | None, PayloadArrived | PayloadLost | None, Instant]:
-        """One ping: its prediction, its answer (or why none, or None for silence), when sent."""
+        """Send one ping and wait for its outcome.
+
+        Returns:
+            The predicted routes (None if there are none), the reply or loss report (None on
+                timeout), and the time at which the ping was sent.
+
+        Raises:
+            MeshError: "no-contact-yet" if the predicted round trip exceeds `WAIT_MAX_S`.
+        """
         clock = self._clock
         sent = self._clock.now()
         trip = self._node.router.round_trip(node, sent)
@@ -217,8 +248,8 @@ class LinksApi:
         if wait_s > WAIT_MAX_S and trip is not None:
             leaves = format_time(trip[0].hops[0].depart if trip[0].hops else trip[0].at)
             message = (
-                f"{self._names.name_of(node)} is dark: the earliest way there leaves at "
-                f"{leaves}, and its answer would be here at {format_time(trip[1].arrive)}"
+                f"{self._names.name_of(node)} is dark: the earliest route to it departs at "
+                f"{leaves}, and the reply would arrive at {format_time(trip[1].arrive)}"
             )
             raise MeshError("no-contact-yet", message)
         lifetime: Duration = predicted + round(self._answer_s * SECOND * clock.speed)
@@ -264,37 +295,44 @@ class LinksApi:
         )
 
     def _measured_ms(self, duration: Duration) -> float | None:
+        """Convert a measured duration to ms, or return None if the mission clock's speed
+        is not 1.
+        """
         return round(duration / MILLISECOND, 6) if self._clock.speed == 1 else None
 
     def _note(self) -> str | None:
-        """What the figures mean, where they are not what they seem."""
+        """Return a caveat if the measured times are missing or do not include light time, else
+        None.
+        """
         if self._clock.speed != 1:
-            return "the mission clock runs at another speed than 1: nothing is reported as measured"
+            return "the mission clock's speed is not 1, so no measured times are reported"
         if self._context.plan_source is not None and self._context.light_delay == "none":
-            return "light time is not emulated here: what is measured is this computer's own delay"
+            return "light time is not emulated here: measured times are this computer's own delay"
         return None
 
     def _failure(self, node: NodeId | None, lost: PayloadLost | None) -> MeshError:
+        """Build the error for a ping that was dropped, or that timed out if `lost` is None."""
         name = self._names.name_of
         if lost is None:
             target = name(node) if node else "the node"
-            message = f"no answer from {target} within {self._answer_s:g} s beyond prediction"
+            message = f"no answer from {target} within {self._answer_s:g} s of the predicted time"
             return MeshError("time-out", message)
         if lost.code == "no-route":
             now = self._clock.now()
             if self._node.router.predict(self._me, lost.destination, now) is None:
                 message = f"no route to {name(lost.destination)} from here now"
                 return MeshError("no-route", message)
-        return MeshError(lost.code, f"{name(lost.node)} gave the packet up: {lost.code}")
+        return MeshError(lost.code, f"{name(lost.node)} dropped the packet: {lost.code}")
 
 
 def _connect_failure(address: str, failures: list[Note]) -> MeshError:
+    """Build the error for a failed `connect` from the last failure note, or a timeout if none."""
     if not failures:
         message = f"{address}: no link within {CONNECT_S:g} s; is a daemon running there?"
         return MeshError("time-out", message)
     note = failures[-1]
     if note.code == "standing-full":
-        message = f"{note.fields['max']} standing links are kept already; disconnect one"
+        message = f"the limit of {note.fields['max']} standing links is reached; disconnect one"
         return MeshError(note.code, message)
     code = str(note.fields.get("code", note.code))
     return MeshError(code, str(note.fields.get("message", "")) or f"{address}: {code}")

@@ -1,4 +1,4 @@
-"""What a daemon measures of itself, as Prometheus reads it."""
+"""The Prometheus metrics of a daemon."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ from protocols.types import SECOND, NodeId
 
 
 class MetricsCollector(Collector):
-    """Reads frozen views at each scrape: nothing is counted twice, and idle costs nothing."""
+    """A Prometheus collector that reads the daemon's state at each scrape.
+
+    It keeps no counters of its own, so it costs nothing between scrapes.
+    """
 
     def __init__(self, context: DaemonContext, links: Libp2pLinks, events: EventLog) -> None:
         self._context = context
@@ -33,7 +36,7 @@ class MetricsCollector(Collector):
         ProcessCollector(registry=self._registry)
 
     def text(self) -> str:
-        """All of them, in the text format 0.0.4."""
+        """Return all metrics in the Prometheus text format, version 0.0.4."""
         return generate_latest(self._registry).decode()
 
     def collect(self) -> Iterator[Metric]:
@@ -46,22 +49,40 @@ class MetricsCollector(Collector):
     def _node(self) -> Iterator[Metric]:
         context = self._context
         node = self._context.node
-        identity = GaugeMetricFamily("meshd_info", "This node.", labels=("id", "name", "site"))
+        identity = GaugeMetricFamily(
+            "meshd_info", "Always 1; the labels identify this node.", labels=("id", "name", "site")
+        )
         identity.add_metric((context.me, node.config.name, context.site), 1.0)
         yield identity
         now = context.clock.now()
-        yield _gauge("meshd_mission_time_seconds", "Mission time, Unix epoch.", now / SECOND)
-        yield _gauge("meshd_members", "Nodes known.", len(node.router.members))
+        yield _gauge(
+            "meshd_mission_time_seconds",
+            "Current mission time, in seconds since the Unix epoch.",
+            now / SECOND,
+        )
+        yield _gauge(
+            "meshd_members",
+            "Nodes known to this daemon, including itself.",
+            len(node.router.members),
+        )
         plan = node.router.plan
         if plan is not None:
-            yield _gauge("meshd_plan_contacts", "Contacts of the plan.", plan.n_contacts)
+            yield _gauge(
+                "meshd_plan_contacts", "Contacts in the current contact plan.", plan.n_contacts
+            )
             ends = plan.end / SECOND
-            yield _gauge("meshd_plan_end_seconds", "Where the plan ends, Unix epoch.", ends)
+            yield _gauge(
+                "meshd_plan_end_seconds",
+                "End of the current contact plan, in seconds since the Unix epoch.",
+                ends,
+            )
         handled = context.driver.handled
-        yield _counter("meshd_events_handled", "Events the node has handled.", handled)
+        yield _counter("meshd_events_handled", "Events that the node has handled.", handled)
         commits = context.store.transactions
-        yield _counter("meshd_store_commits", "Transactions of the store.", commits)
-        events = CounterMetricFamily("meshd_told", "Rows of `meshd events`.", labels=("event",))
+        yield _counter("meshd_store_commits", "Transactions committed to the store.", commits)
+        events = CounterMetricFamily(
+            "meshd_told", "Events reported by `meshd events`, by event name.", labels=("event",)
+        )
         for event, count in sorted(self._events.counts.items()):
             events.add_metric((event,), count)
         yield events
@@ -71,15 +92,23 @@ class MetricsCollector(Collector):
         ready = sum(neighbour.ready for neighbour in context.node.neighbours.view())
         yield _gauge("meshd_links_ready", "Links that are up.", ready)
         missing = len(context.node.router.missing_neighbours)
-        yield _gauge("meshd_links_missing", "Planned links that are not there.", missing)
+        yield _gauge(
+            "meshd_links_missing",
+            "Links in the contact plan that should be up but are not.",
+            missing,
+        )
         frames = CounterMetricFamily(
-            "meshd_link_frames", "Frames over links that are up.", labels=("peer", "direction")
+            "meshd_link_frames",
+            "Frames transferred on the currently open links to each peer.",
+            labels=("peer", "direction"),
         )
         sizes = CounterMetricFamily(
-            "meshd_link_bytes", "Bytes over links that are up.", labels=("peer", "direction")
+            "meshd_link_bytes",
+            "Bytes transferred on the currently open links to each peer.",
+            labels=("peer", "direction"),
         )
         by_node: dict[NodeId, list[tuple[int, ...]]] = {}
-        for info in self._open_links.peers():  # two, where both ends have dialled
+        for info in self._open_links.peers():  # a peer has two links if both ends have dialled
             counts = info.frames_in, info.frames_out, info.bytes_in, info.bytes_out
             by_node.setdefault(info.node, []).append(counts)
         names = Counter(map(self._names.name_of, by_node))
@@ -95,45 +124,70 @@ class MetricsCollector(Collector):
         context = self._context
         node = self._context.node
         held = node.forwarder.view()
-        yield _gauge("meshd_packets_held", "Packets in custody.", len(held))
+        yield _gauge(
+            "meshd_packets_held",
+            "Packets in custody, which the next hop has not accepted yet.",
+            len(held),
+        )
         size = sum(len(custody.packet.payload) for custody in held)
         yield _gauge("meshd_packets_held_bytes", "Payload bytes of packets in custody.", size)
         waits = context.driver.inbox_full
-        yield _counter("meshd_inbox_full", "Times that a link had to wait for the inbox.", waits)
+        yield _counter(
+            "meshd_inbox_full",
+            "Times that reading from a link paused because the node had a backlog.",
+            waits,
+        )
         sending = len(node.letters.outbox.view())
-        yield _gauge("meshd_letters_sending", "Letters posted and not delivered.", sending)
+        yield _gauge("meshd_letters_sending", "Outgoing letters not yet delivered.", sending)
         unread = node.letters.mailbox.ports()
-        yield _labelled("meshd_letters_unread", "Letters not taken yet.", "port", unread)
-        yield _gauge("meshd_blob_bytes", "Bytes of blobs kept.", context.blobs.bytes_used)
+        yield _labelled(
+            "meshd_letters_unread",
+            "Received letters waiting in the mailbox, by port.",
+            "port",
+            unread,
+        )
+        yield _gauge("meshd_blob_bytes", "Bytes used in the blob store.", context.blobs.bytes_used)
         yield _gauge(
-            "meshd_blob_bytes_max", "Bytes of blobs that may be kept.", context.blobs.bytes_max
+            "meshd_blob_bytes_max", "Capacity of the blob store in bytes.", context.blobs.bytes_max
         )
 
     def _work(self) -> Iterator[Metric]:
         scheduler = self._context.node.scheduler
         states = [run.state for _, run in scheduler.runner.view()]
         held = {state.value: states.count(state) for state in RunState}
-        yield _labelled("meshd_shards_held", "Shards held here, by stage.", "stage", held)
+        yield _labelled(
+            "meshd_shards_held", "Shards assigned to this node, by run state.", "stage", held
+        )
         status = [view.row.status for view in scheduler.coordinator.view()]
         jobs = {each.value: status.count(each) for each in JobStatus}
-        yield _labelled("meshd_jobs", "Jobs accepted here, by status.", "status", jobs)
-        yield _gauge("meshd_slots", "Shards run at once.", self._context.config.slots)
+        yield _labelled("meshd_jobs", "Jobs that this node coordinates, by status.", "status", jobs)
+        yield _gauge(
+            "meshd_slots",
+            "Maximum number of shards that this node runs at once.",
+            self._context.config.slots,
+        )
 
     def _power(self) -> Iterator[Metric]:
-        """None of these on mains power."""
+        """Yield the battery, temperature and sunlight metrics; a node on mains power has none."""
         power = own_supply(self._context.node, self._context.clock.now())
         if power is None:
             return
-        yield _gauge("meshd_battery_charge", "Share of the battery, 0 to 1.", power.charge)
+        yield _gauge("meshd_battery_charge", "Battery charge, from 0 to 1.", power.charge)
         yield _gauge(
             "meshd_battery_floor",
-            "Share of the battery below which no work is planned.",
+            "Battery charge, from 0 to 1, below which no work is scheduled.",
             power.floor,
         )
         heat = power.temperature_k - ZERO_CELSIUS_K
-        yield _gauge("meshd_temperature_celsius", "Of computers and radiator.", heat)
-        yield _gauge("meshd_throttle_speed", "Share of full speed, for heat.", power.speed)
-        yield _gauge("meshd_sunlit", "1 in the Sun, 0 in the dark.", power.sunlit)
+        yield _gauge(
+            "meshd_temperature_celsius", "Temperature of the computers and radiator.", heat
+        )
+        yield _gauge(
+            "meshd_throttle_speed",
+            "Fraction of full speed that thermal throttling allows.",
+            power.speed,
+        )
+        yield _gauge("meshd_sunlit", "1 in sunlight, 0 in shadow.", power.sunlit)
 
 
 def _gauge(name: str, about: str, value: float) -> Metric:
@@ -145,6 +199,7 @@ def _counter(name: str, about: str, value: float) -> Metric:
 
 
 def _labelled(name: str, about: str, label: str, values: Mapping[str, float]) -> Metric:
+    """Build a gauge with one label, which has a sample for each entry of `values`."""
     family = GaugeMetricFamily(name, about, labels=(label,))
     for value, amount in sorted(values.items()):
         family.add_metric((value,), amount)

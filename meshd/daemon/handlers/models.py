@@ -1,4 +1,4 @@
-"""Served models: started, shown and stopped; and asked, with frames or by OpenAI's protocol."""
+"""API handlers that serve, list and stop models, and run inference on frames or chat requests."""
 
 from __future__ import annotations
 
@@ -19,43 +19,73 @@ from protocols.types import SECOND
 
 
 class ModelsApi:
-    """Any daemon of the mesh answers for a model; the one that serves it keeps and stops it."""
+    """The handlers for served models.
+
+    Any daemon in the mesh accepts inference requests for a model. Only the model's controller, the
+    daemon at which it was served, manages its replicas and can stop it.
+    """
 
     def __init__(self, context: DaemonContext, applications: Applications) -> None:
         self._context = context
         self._applications = applications
 
     def served(self) -> list[ServedModel]:
-        """All of the mesh, by name."""
+        """List all models served in the mesh, sorted by name."""
         return [self._describe(model) for model in published_models(self._context)]
 
     def served_model(self, model: str) -> ServedModel:
-        """Raises NotFound "unknown-model"."""
+        """Describe one served model. Only its controller reports replicas and clients.
+
+        Raises:
+            NotFound: "unknown-model" if no model has this name.
+        """
         return self._describe(find_model(self._context, model))
 
     def check_serving(self, request: ServeRequest) -> JsonObject:
-        """Raises as `serve`, for all that needs no blob."""
+        """Validate a request to serve a model, so that a client can fail before uploading blobs.
+
+        Raises:
+            MeshError: As `serve` does, for every check that does not need the model's blobs.
+        """
         self._applications.serving.controllers.check(request)
         return {}
 
     async def serve(self, request: ServeRequest) -> ServedModel:
-        """Raises InputError "bad-service", MeshError "service-exists" or "services-full"."""
+        """Start serving a model with this daemon as its controller, and return once it is
+        advertised.
+
+        Raises:
+            InputError: "bad-service" if the request is invalid.
+            MeshError: "service-exists" if the name is in use, or "services-full" if this daemon
+                already controls the maximum number of models.
+        """
         self._context.check_store()
         self._applications.serving.controllers.start(request)
         await self._context.driver.wait_until(lambda: self._is_published(request.name))
         return self.served_model(request.name)
 
     async def stop_serving(self, model: str) -> ServedModel:
-        """Raises NotFound "unknown-model", MeshError "not-keeper"."""
+        """Stop serving a model and unload its replicas.
+
+        Raises:
+            NotFound: "unknown-model" if no model has this name.
+            MeshError: "not-keeper" if another daemon is the model's controller.
+        """
         last = self.served_model(model)
         if last.status == "elsewhere":
-            raise MeshError("not-keeper", f"{last.name} is kept by {last.keeper}: stop it there")
+            message = f"{last.name} is controlled by {last.keeper}: stop it there"
+            raise MeshError("not-keeper", message)
         self._applications.serving.controllers.stop(last.name)
         await self._context.driver.wait_until(lambda: not self._is_published(last.name), 1.0)
         return replace(last, status="stopped", replicas=[])
 
     def frames(self, model: str, request: FramesRequest, body: AsyncIterator[bytes]) -> Duplex:
-        """Raises NotFound "unknown-model", MeshError "wrong-kind"."""
+        """Stream input frames from the request body to an ONNX model, and stream its outputs back.
+
+        Raises:
+            NotFound: "unknown-model" if no model has this name.
+            MeshError: "wrong-kind" if the model is not an ONNX model.
+        """
         from meshd.daemon.applications.frames import stream_frames
 
         gateway = self._applications.serving.gateway
@@ -70,28 +100,35 @@ class ModelsApi:
         if model.controller == self._context.me and self._applications.is_serving:
             from meshd.daemon.applications.controllers import describe_controller
 
-            if (keeper := self._applications.serving.controllers.kept.get(model.name)) is not None:
-                return describe_controller(self._context, keeper)
-        keeper_name = self._context.names.name_of(model.controller)
-        return ServedModel(model.name, model.kind, keeper_name, "elsewhere")
+            controller = self._applications.serving.controllers.kept.get(model.name)
+            if controller is not None:
+                return describe_controller(self._context, controller)
+        controller_name = self._context.names.name_of(model.controller)
+        return ServedModel(model.name, model.kind, controller_name, "elsewhere")
 
     # --- OpenAI's protocol ------------------------------------------------------------------------
 
     def chat_models(self) -> JsonObject:
+        """List the served chat models in the format of OpenAI's `GET /v1/models`."""
         chats = (model for model in published_models(self._context) if model.kind == "chat")
         return {"object": "list", "data": list(map(self._model_object, chats))}
 
     def chat_model(self, model: str) -> JsonObject:
-        """Raises NotFound "unknown-model"."""
+        """Describe one served model as an OpenAI model object.
+
+        Raises:
+            NotFound: "unknown-model" if no model has this name.
+        """
         return self._model_object(find_model(self._context, model))
 
     def complete(self, body: bytes) -> Response:
+        """Answer a request in the format of OpenAI's `POST /v1/chat/completions`."""
         from meshd.daemon.applications.openai_protocol import ChatResponse
 
         created_s = self._context.clock.real() // SECOND
         return ChatResponse(self._applications.serving.chats, body, created_s)
 
     def _model_object(self, model: PublishedModel) -> JsonObject:
-        keeper = self._context.node.router.members[model.controller]
-        since = {"created": keeper.issued_at // SECOND, "owned_by": keeper.presence.name}
+        controller = self._context.node.router.members[model.controller]
+        since = {"created": controller.issued_at // SECOND, "owned_by": controller.presence.name}
         return {"id": model.name, "object": "model", **since}

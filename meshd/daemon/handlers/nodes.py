@@ -1,4 +1,4 @@
-"""How this daemon is doing, its links, and the nodes that it knows."""
+"""API handlers that report a daemon's identity and status, its links and the nodes it knows."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
 
 class NodesApi:
-    """Reads frozen views of the node, between its events."""
+    """The read-only handlers behind `meshd id`, `meshd status`, `meshd peers` and `meshd nodes`."""
 
     def __init__(self, context: DaemonContext, links: Libp2pLinks, events: EventLog) -> None:
         self._context = context
@@ -51,6 +51,7 @@ class NodesApi:
     # --- this daemon ----------------------------------------------------------------------------
 
     def identity(self) -> DaemonIdentity:
+        """Return this daemon's node id, name, version, process id and addresses."""
         context = self._context
         return DaemonIdentity(
             id=context.me,
@@ -64,6 +65,7 @@ class NodesApi:
         )
 
     def status(self) -> DaemonStatus:
+        """Return an overview of this daemon's clock, links, members, work, storage and problems."""
         context = self._context
         node = self._node
         config = context.config
@@ -113,6 +115,7 @@ class NodesApi:
         )
 
     def _refusals(self) -> list[LinkRefusalInfo]:
+        """List the nodes that have refused a link with this node, each with its reason."""
         return [
             LinkRefusalInfo(
                 node=refusal.node,
@@ -125,7 +128,7 @@ class NodesApi:
         ]
 
     def _warnings(self, now: Instant) -> list[str]:
-        """What is wrong with the sky by now: elements age while a daemon runs."""
+        """Return warnings about orbital elements that are stale at `now`."""
         source = self._context.plan_source
         return [] if source is None else describe_stale_elements(source.at(now).sky.elements, now)
 
@@ -160,7 +163,7 @@ class NodesApi:
     # --- links ----------------------------------------------------------------------------------
 
     def peers(self) -> list[LinkStatus]:
-        """Links that are up, those without a hello included, by name."""
+        """List the open links by peer name, including those whose handshake is not complete."""
         neighbours = {neighbour.link: neighbour for neighbour in self._node.neighbours.view()}
         links = [self._link(info, neighbours.get(info.link)) for info in self._links.peers()]
         return sorted(links, key=lambda link: (link.name, link.node, link.since))
@@ -193,7 +196,9 @@ class NodesApi:
     # --- nodes ----------------------------------------------------------------------------------
 
     def nodes(self) -> list[KnownNode]:
-        """Every node known, with its newest load and how far it is, by name."""
+        """List every known node by name, with its state, latest load and one-way delay
+        from here.
+        """
         context = self._context
         node = self._node
         now = self._context.clock.now()
@@ -228,13 +233,17 @@ class NodesApi:
         return sorted(rows, key=lambda row: (row.name, row.node))
 
     def _state_of(self, node: NodeId, now: Instant) -> tuple[MemberState, Instant | None]:
-        """The state of a node, and until when it is dark."""
+        """Return a node's membership state and, if it is between contacts, its next
+        contact time.
+        """
         until = self._dark_until(node, now)
         return self._node.membership.verdict(node) or ("dark" if until else "alive"), until
 
     def _dark_until(self, node: NodeId, now: Instant) -> Instant | None:
-        """The next contact of a node that has none now; None where there is one now, or none to
-        come, and for a node under no sky, or with a link that no plan predicts.
+        """Return the start of a node's next contact if it has no open contact now.
+
+        The result is None if a contact is open, if none is predicted, if the node is not in the
+        contact plan, or if it has a standing link.
         """
         router = self._node.router
         site = router.site(node)
@@ -245,7 +254,9 @@ class NodesApi:
 
 
 def _load(known: tuple[Beacon, Instant] | None, now: Instant) -> JsonObject:
-    """What a beacon says; all None for a node whose beacon is old or never came."""
+    """Convert a load beacon to `KnownNode` fields, which are all None if there is no
+    recent beacon.
+    """
     if known is None:
         return dict.fromkeys(("slots", "running", "queued", "wait_ms", "kinds", "beacon_age_ms"))
     beacon, issued_at = known

@@ -1,4 +1,4 @@
-"""Power and heat of this node and others, and the receipts of jobs."""
+"""Conversion of battery, temperature and sunlight state, and of job receipts, to API types."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ from protocols.record import Beacon
 from protocols.types import MILLISECOND, Instant, NodeId
 
 J_PER_WH = 3_600
+"""Number of joules in a watt-hour."""
 
 
 def own_supply(node: Node, now: Instant) -> PowerStatus | None:
-    """What this node has left; None on mains power."""
+    """Return this node's battery, temperature and sunlight state, or None on mains power."""
     supply = node.scheduler.runner.supply
     if not isinstance(supply, SolarSupply):
         return None
@@ -38,7 +39,10 @@ def own_supply(node: Node, now: Instant) -> PowerStatus | None:
 
 
 def sunlight_at(node: Node, other: NodeId, now: Instant) -> tuple[bool | None, str | None]:
-    """Whether another node is in sunlight, by the plan, and until when; None for no satellite."""
+    """Return whether the node `other` is predicted to be in sunlight, and when that next changes.
+
+    Both values are None if the node is not a satellite of the contact plan.
+    """
     site = node.router.site(other)
     plan = node.router.plan
     flies = plan is not None and site is not None and plan.kinds[site] == "satellite"
@@ -52,7 +56,10 @@ def _light(light: Sunlight, now: Instant) -> tuple[bool, str | None]:
 
 
 def reserve_of(beacon: tuple[Beacon, Instant] | None, now: Instant) -> PowerReserve | None:
-    """What a node publishes of its power; None where it has all that it wants, or is silent."""
+    """Return the battery reserve and temperature from a node's load beacon.
+
+    The result is None if there is no beacon, or if the node has ample power and so reports none.
+    """
     power = None if beacon is None else beacon[0].power
     if power is None:
         return None
@@ -64,7 +71,7 @@ def reserve_of(beacon: tuple[Beacon, Instant] | None, now: Instant) -> PowerRese
 
 
 def receipt_of(view: JobView, names: NodeNames) -> JobReceipt:
-    """What the results of a job have cost so far: their receipts, and the sums of these."""
+    """Return the signed receipts of a job's results so far, with total time, energy and traffic."""
     receipts = [_receipt(shard, names) for shard in view.shards if shard.row.receipt is not None]
     joules = [receipt.energy_j for receipt in receipts if receipt.energy_j is not None]
     watt_hours = [receipt.battery_wh for receipt in receipts if receipt.battery_wh is not None]

@@ -1,4 +1,4 @@
-"""What a person brings into the mesh through one daemon: signed records, and ways to join it."""
+"""API handlers that inject operator-signed records into gossip and manage bootstrap addresses."""
 
 from __future__ import annotations
 
@@ -21,12 +21,13 @@ from protocols.errors import InputError, MeshError
 from protocols.record import Orbit, Record, verify
 
 ANSWER_S = 10.0
+"""Timeout for the node's gossip state to include the records that a client has loaded."""
 
 _record = msgspec.msgpack.Decoder(Record)
 
 
 class RecordsApi:
-    """Gives signed records to gossip, and bootstrap addresses to the node."""
+    """The handlers for `/v1/records` (revocations and orbital elements) and `/v1/bootstrap`."""
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
@@ -34,10 +35,13 @@ class RecordsApi:
         self._driver = context.driver
 
     async def load(self, request: RecordsRequest) -> RecordsAnswer:
-        """Take what an operator has signed, as if a neighbour had sent it.
+        """Add operator-signed records to this node's gossip, as if a neighbour had sent them.
 
-        Raises InputError "bad-record" or "records-full", MeshError with the code by which any node
-        of the mesh would refuse one of them, or "time-out".
+        Raises:
+            InputError: "bad-record" if a record is malformed or of the wrong kind, or
+                "records-full" if the request has too many.
+            MeshError: The code with which any node would reject one of the records, or "time-out"
+                if the node does not apply them in time.
         """
         count = len(request.records)
         if count > RECORDS_MAX:
@@ -50,27 +54,28 @@ class RecordsApi:
             return all(sequence(entry.tag) >= entry.statement.sequence for entry in entries)
 
         if not await self._driver.wait_until(held, ANSWER_S):
-            raise MeshError("time-out", f"the records were not taken within {ANSWER_S:g} s")
+            raise MeshError("time-out", f"the records were not applied within {ANSWER_S:g} s")
         return RecordsAnswer(taken=count)
 
     def _checked(self, data: bytes) -> StatementEntry:
+        """Decode a record and verify its kind, its signature and its author's authority."""
         try:
             entry = decode_entry(_record.decode(data))
         except msgspec.DecodeError as error:
             raise InputError("bad-record", f"a record cannot be read: {error}") from None
         if not isinstance(entry.statement.body, Revocations | Orbit):
-            raise InputError("bad-record", "only revocations and elements can be given so")
+            raise InputError("bad-record", "only revocations and orbital elements can be loaded")
         verify(entry.record, entry.statement, self._context.verifier)
         code = self._node.trust.refusal(entry.statement, self._context.clock.now())
         if code:
             author, kind = entry.key
-            raise MeshError(code, f"no node would believe the {kind} of {author}")
+            raise MeshError(code, f"no node would accept the {kind} of {author}")
         return entry
 
     # --- bootstrap ------------------------------------------------------------------------------
 
     def bootstrap(self) -> list[BootstrapNode]:
-        """The nodes that are dialled when no link is up."""
+        """List the bootstrap nodes, which this node dials while it has no link."""
         return [
             BootstrapNode(
                 node=node,
@@ -82,9 +87,11 @@ class RecordsApi:
         ]
 
     async def set_bootstrap(self, request: BootstrapRequest) -> BootstrapAnswer:
-        """Name a node to join the mesh by, or take that back (its id or name will do).
+        """Add a bootstrap address, or remove one by its address, node id or node name.
 
-        Raises the codes of an address, or "bootstrap-full".
+        Raises:
+            InputError: If the address is invalid.
+            MeshError: "bootstrap-full" if the maximum number of addresses is reached.
         """
         address = request.address
         wanted = request.wanted
@@ -98,5 +105,5 @@ class RecordsApi:
             address = known.get(node, "")
         await self._driver.submit(BootstrapAddressChanged(node, address, wanted))
         if (node in dict(self._node.bootstrap.view())) != wanted:
-            raise MeshError("bootstrap-full", "as many addresses are named as may be")
+            raise MeshError("bootstrap-full", "too many bootstrap addresses; remove one first")
         return BootstrapAnswer(node=node, address=address, wanted=wanted)

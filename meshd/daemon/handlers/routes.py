@@ -1,4 +1,4 @@
-"""Contacts, regions, routes and the forwarding table, as one daemon predicts them."""
+"""API handlers that predict contacts, region coverage, routes and the forwarding table."""
 
 from __future__ import annotations
 
@@ -42,33 +42,46 @@ from protocols.errors import InputError, MeshError, NotFound
 from protocols.types import MILLISECOND, SECOND, SPEED_OF_LIGHT_KM_S, Instant, NodeId
 
 MEMORY_SHARE = 0.25
-"""Of the machine, for one question: no question is to end a daemon."""
+"""Largest fraction of the machine's memory that one query may need, so it cannot kill the
+daemon.
+"""
 
-GRANT_S = 120.0
-"""Then a daemon gives up on an answer: where old elements scatter a mesh, near equals abound."""
+QUERY_TIMEOUT_S = 120.0
+"""Timeout for a route query that is computed in a thread.
+
+A search can take this long when stale elements scatter a constellation, which creates many paths of
+nearly equal delay.
+"""
 
 
 T = TypeVar("T")
 
 
 class PlanView(NamedTuple):
-    """A plan for one question, and the sites of its ends."""
+    """The contact plan prepared for one query, with the site indices of the query's endpoints."""
 
     plan: ContactPlan
     source: PlanSource | None
     sites: tuple[int, ...]
     basis: Literal["plan", "members"]
+    """"members" if the plan is limited to live nodes and links, or "plan" if it has all sites."""
 
     @property
     def sky(self) -> Sky | None:
+        """The constellation that the plan was computed from, or None if it is unknown."""
         return self.source.sky if self.source else None
 
     def geometry_at(self, at: Instant) -> LinkGeometry | None:
+        """Return the link geometry at an instant, or None if the constellation is unknown."""
         return LinkGeometry.of(self.source.sky, self.source.policy, at) if self.source else None
 
 
 class RoutesApi:
-    """Answers from the plan at hand; for other times it has one built, in a thread."""
+    """The handlers for contact, region and route queries.
+
+    They use the node's current contact plan if it covers the queried time, and otherwise build a
+    plan in a thread.
+    """
 
     def __init__(self, context: DaemonContext) -> None:
         self._clock = context.clock
@@ -77,12 +90,14 @@ class RoutesApi:
         self._node = context.node
         self._source = context.plan_source
         self._building = trio.Lock()
-        """One plan or timeline at a time: each takes a processor and memory."""
+        """A lock that allows one heavy computation at a time, as each needs a core and
+        much memory.
+        """
 
     # --- contacts -------------------------------------------------------------------------------
 
     async def contacts(self, request: ContactsRequest) -> PredictedContacts:
-        """The predicted contacts of a node (this one unless named) that overlap a span."""
+        """List the predicted contacts of a node (by default this one) that overlap a time span."""
         now = self._clock.now()
         begin = parse_time(request.start, now) if request.start else now
         end = begin + links_span(request.span)
@@ -104,6 +119,7 @@ class RoutesApi:
     async def _far_contacts(
         self, source: PlanSource, name: str, span: tuple[Instant, Instant], now: Instant
     ) -> list[PredictedContact]:
+        """Predict one site's contacts over a span that is too long for a full contact plan."""
         async with self._building:
             source = await trio.to_thread.run_sync(source.over, *span)
             rows = await trio.to_thread.run_sync(
@@ -148,7 +164,13 @@ class RoutesApi:
         )
 
     async def region(self, request: RegionQuery) -> RegionAnswer:
-        """The satellites over a region from now on, with their nodes. Raises as `RegionQuery`."""
+        """List the satellites that are over a region now and those that come next, with their
+        nodes.
+
+        Raises:
+            NotFound: "no-sky" if this daemon has no constellation.
+            MeshError: If the `RegionQuery` is invalid.
+        """
         source = self._source
         now = self._clock.now()
         if source is None:
@@ -167,9 +189,12 @@ class RoutesApi:
     # --- routes ---------------------------------------------------------------------------------
 
     async def route(self, ends: RouteEnds, query: RouteQuery) -> JsonObject:
-        """The route between two nodes as this daemon would send, or between two sites of its sky.
+        """Predict the route between two nodes, or between two sites of the constellation.
 
-        Raises MeshError "no-route" with the physical reason.
+        Between nodes, this is the route that the daemon would use for its own packets.
+
+        Raises:
+            MeshError: "no-route" if there is none; the message gives the physical reason.
         """
         query.check()
         now = self._clock.now()
@@ -185,12 +210,12 @@ class RoutesApi:
             return self._route_of_nodes(source, target, at)
         sites = [self._names.site_of(node) for node in (source, target)]
         if not all(sites):
-            message = "routes over standing links are known for now only: leave out the time"
+            message = "routes over standing links are known only for the present: omit the time"
             raise InputError("bad-time", message)
         return await self._route_of_sites(sites[0], sites[1], at, None)
 
     async def _answer_query(self, ends: RouteEnds, at: Instant, query: RouteQuery) -> JsonObject:
-        """More than the best route at one instant."""
+        """Answer a route query that asks for more than the fastest path, such as a timeline."""
         window = at, at + query.window_ns()
 
         def answer(view: PlanView) -> JsonObject:
@@ -207,9 +232,19 @@ class RoutesApi:
     async def with_plan(
         self, window: tuple[Instant, Instant], ends: Sequence[str], answer: Callable[[PlanView], T]
     ) -> T:
-        """An answer from the plan of a window, worked out in a thread.
+        """Call `answer` in a thread with a contact plan that covers `window`, and return its
+        result.
 
-        Between members only over sites where nodes are, and without links that are down.
+        If every endpoint is a running member of the mesh, the plan is restricted to sites that have
+        a node and to links that have not failed.
+
+        Args:
+            window: The start and end of the time span.
+            ends: The query's endpoints, as node or site names.
+            answer: Computes the result from the plan.
+
+        Raises:
+            MeshError: "time-out" if there is no result within `QUERY_TIMEOUT_S`.
         """
         router = self._node.router
         source = await self._source_at(window[0])
@@ -225,19 +260,21 @@ class RoutesApi:
             usable = without_failures(plan, overlay, now) if sites else plan
             return answer(PlanView(usable, source, sites, "members" if members else "plan"))
 
-        with trio.move_on_after(GRANT_S):
+        with trio.move_on_after(QUERY_TIMEOUT_S):
             async with self._building:
                 return await trio.to_thread.run_sync(work)
-        raise MeshError("time-out", f"no answer within {GRANT_S:g} s: ask for a shorter timeline")
+        raise MeshError(
+            "time-out", f"no answer within {QUERY_TIMEOUT_S:g} s: ask for a shorter timeline"
+        )
 
     def _site_at(self, plan: ContactPlan, text: str) -> int:
-        """The site that a person means by the name of a node or of a site."""
+        """Resolve a node name or site name to the index of a site in `plan`."""
         try:
             return self._index(plan, text)
         except NotFound:
             node = self._names.find(text)
             message = f"{self._names.name_of(node)} has no orbit and no city: over standing links "
-            message += "only the best way of now is known; ask for that alone"
+            message += "only the current best route is known; omit the other options"
             raise InputError("no-site", message) from None
 
     async def _route_of_sites(
@@ -289,7 +326,9 @@ class RoutesApi:
         }
 
     def _valid_until(self, route: Prediction) -> Instant | None:
-        """When the first contact of the path ends; None for a path of standing links."""
+        """Return the earliest end of a contact on a route, or None if it uses only
+        standing links.
+        """
         router = self._node.router
         ends = []
         for node, leg in zip(route.path, route.hops, strict=False):
@@ -301,7 +340,7 @@ class RoutesApi:
         return min(ends, default=None)
 
     def _why_no_route(self, source: NodeId, target: NodeId, at: Instant) -> str:
-        """Why there is no route between two members now."""
+        """Explain why there is no route between two members at the time `at`."""
         router = self._node.router
         name = self._names.name_of
         a = router.site(source)
@@ -310,15 +349,15 @@ class RoutesApi:
             return f"no chain of links that are up joins {name(source)} and {name(target)}"
         if (rule := rule_of(router.plan)) is not None:
             there = rule.follow((a, b), at, router.overlay)
-            return there.why or f"{rule.function} finds no way back"
+            return there.why or f"{rule.function} finds no return route"
         if route_answer(router.plan, a, b, at, horizon=1) is None:
             return why_no_route(router.plan, a, b, at)
-        return f"every way from {name(source)} to {name(target)} crosses a node that is away"
+        return f"every route from {name(source)} to {name(target)} crosses a node that is away"
 
     async def _plan(self, start: Instant, end: Instant) -> ContactPlan:
-        """The plan at hand when it covers the span, else one built for it.
+        """Return the node's current contact plan if it covers a span, or else build one that does.
 
-        By the elements that count when the span begins.
+        The plan uses the element updates that are in effect at the start of the span.
         """
         plan = self._node.router.plan
         source = await self._source_at(start)
@@ -346,15 +385,15 @@ class RoutesApi:
 
 
 def _check_cancelled(progress: float) -> None:
-    """Stop working in a thread when no request waits for it any more."""
+    """Abort the calling worker thread if its request was cancelled; used as a progress callback."""
     trio.from_thread.check_cancelled()
 
 
 class ForwardingTableCache:
-    """Next hops to all nodes, worked out beside the loop and swapped whole.
+    """A cache of this node's next hop to every other node, computed in a thread on demand.
 
-    A table is made when it is asked for and the links differ, or time has passed: one that is not
-    read costs nothing.
+    The table is recomputed only when it is requested and either the links have changed or it has
+    expired, so it costs nothing while nobody reads it.
     """
 
     def __init__(self, context: DaemonContext) -> None:
@@ -365,7 +404,7 @@ class ForwardingTableCache:
         self._working = trio.Lock()
 
     async def table(self) -> TableAnswer:
-        """The table of now, by name."""
+        """Return the current forwarding table, sorted by destination name."""
         table = await self._current()
         name = self._names.name_of
         entries = [

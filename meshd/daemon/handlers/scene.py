@@ -1,4 +1,4 @@
-"""The scene of a running daemon: what its dashboard draws (`meshd/scene`)."""
+"""API handlers that supply a running daemon's dashboard with the data it draws (`meshd/scene`)."""
 
 from __future__ import annotations
 
@@ -35,11 +35,17 @@ from protocols.errors import MeshError
 from protocols.types import MILLISECOND, SECOND, Instant, LinkId, NodeId
 
 BARS_AT_ONCE = 10_000
+"""Maximum number of shard runs (bars on the dashboard's timeline) in one scene update."""
+
 ROUTES_SHOWN = 6
+"""Maximum number of pairs of endpoints that the dashboard suggests for drawing routes."""
 
 
 class SceneApi:
-    """Reads views between events. While nobody asks, only the work log costs anything."""
+    """The handlers for the dashboard's `/v1/scene` requests and for fault injection.
+
+    Everything is computed on request except the shard history, which is recorded continuously.
+    """
 
     def __init__(self, context: DaemonContext, routes: RoutesApi, events: EventLog) -> None:
         self._context = context
@@ -52,6 +58,9 @@ class SceneApi:
         self._rates: dict[tuple[NodeId, NodeId], float] = {}
 
     def scene(self, request: SceneRequest) -> SceneUpdate:
+        """Return the current nodes and links, and the events and shard runs since the given
+        cursors.
+        """
         context = self._context
         plan = self._router.plan
         keys = self._keys()
@@ -82,7 +91,11 @@ class SceneApi:
         )
 
     def _keys(self) -> dict[NodeId, str]:
-        """A name that several have, or that is a site's, gets the end of the id."""
+        """Return the key that identifies each node on the dashboard: its site, or else its name.
+
+        A name that is empty, shared by several nodes or equal to a site's name gets the last six
+        characters of the node's id appended.
+        """
         router = self._router
         plan = self._router.plan
         keys = {node: member.presence.site for node, member in router.members.items()}
@@ -94,6 +107,9 @@ class SceneApi:
         return keys
 
     def _suggested(self, keys: dict[NodeId, str]) -> list[tuple[str, str]]:
+        """Return the pairs of endpoints whose routes the dashboard offers, preferring ground
+        stations.
+        """
         source = self._context.plan_source
         me = keys.get(self._context.me, "")
         places = [station.name for station in source.sky.stations] if source else []
@@ -156,7 +172,10 @@ class SceneApi:
         return list(links.values())
 
     def _traffic(self) -> dict[tuple[NodeId, NodeId], float]:
-        """Bytes a real second on the links of this process, since the last look of any page."""
+        """Return the bytes per real second on each link of this process's daemons.
+
+        The rates are averaged since the previous sample, which all dashboard pages share.
+        """
         now = self._context.clock.real()
         (then, before) = self._counted
         if abs(now - then) > SECOND // 2:
@@ -175,12 +194,14 @@ class SceneApi:
     # --- predictions ----------------------------------------------------------------------------
 
     async def frame(self, request: InstantRequest) -> SceneFrame:
+        """Return the orbits and contacts for the five-minute frame that contains an instant."""
         begin, end = request.frame
         return await self._routes.with_plan(
             (begin, end), (), lambda view: frame_of(view.plan, view.sky, begin)
         )
 
     async def route(self, request: PairRequest) -> SceneRoute:
+        """Return the routes between two sites or nodes during a five-minute frame."""
         ends = (request.a, request.b)
         window = request.frame
         if route := self._over_standing_links(request):
@@ -194,7 +215,11 @@ class SceneApi:
         )
 
     def _over_standing_links(self, request: PairRequest) -> SceneRoute | None:
-        """The route of now between two nodes, unless it is one that the plan predicts."""
+        """Return the current route between two nodes if the contact plan cannot predict it.
+
+        That is the case if the route uses a standing link or an endpoint has no site. Otherwise the
+        result is None.
+        """
         router = self._router
         keys = self._keys()
         now = self._context.clock.now()
@@ -220,6 +245,7 @@ class SceneApi:
         return SceneRoute([span], "standing")
 
     async def pair(self, request: PairRequest) -> PairReasons:
+        """Explain why two sites are or are not linked at an instant."""
         ends = request.a, request.b
         return await self._routes.with_plan(
             request.frame,
@@ -228,7 +254,13 @@ class SceneApi:
         )
 
     def set_fault(self, request: FaultRequest) -> FaultRequest:
-        """Raises MeshError "no-laboratory", NotFound "unknown-node"."""
+        """Inject or clear a fault on one node or on the link between two nodes.
+
+        Raises:
+            NotFound: "unknown-node" if a node is unknown.
+            MeshError: "no-laboratory" unless light time is emulated and one of the nodes runs in
+                this process.
+        """
         laboratory = self._context.laboratory
         ends = frozenset(map(self._context.names.find, request.nodes))
         if not request.failed:
@@ -236,6 +268,9 @@ class SceneApi:
         elif self._context.light_delay == "held" and not ends.isdisjoint(laboratory.links):
             laboratory.faults.add(ends)
         else:
-            message = "a daemon with --emulate-light fails itself and its own links, the demo any"
+            message = (
+                "faults need --emulate-light, and a daemon can fail only itself and its own links; "
+                "`meshd demo` can fail any node or link"
+            )
             raise MeshError("no-laboratory", message)
         return request

@@ -1,4 +1,7 @@
-"""The services that one daemon keeps going."""
+"""API handlers for services: stateful programs that a daemon runs in turns, usually over a region.
+
+Each turn is a job of one shard, whose input is the state that the previous turn produced.
+"""
 
 from __future__ import annotations
 
@@ -31,14 +34,17 @@ from protocols.errors import InputError, MeshError, NotFound
 from protocols.types import MILLISECOND, SECOND, Cid, Instant
 
 EVERY_MIN_S = 0.1
+"""Minimum interval between the turns (periodic runs) of a service."""
+
 SHOWN_BYTES = 1_000
-"""Of a state that is text."""
+"""Maximum number of bytes of a service's state that responses include as text."""
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,23}", re.ASCII)
+"""Pattern of a valid service name: 1 to 24 of a-z, 0-9 and "-", not starting with "-"."""
 
 
 class ServicesApi:
-    """Orders go in as events; answers are read from the node between events."""
+    """The handlers for `/v1/services`, which also show this daemon's served models as services."""
 
     def __init__(self, context: DaemonContext, models: ModelsApi) -> None:
         self._models = models
@@ -47,39 +53,45 @@ class ServicesApi:
         self._names = context.names
 
     def all(self) -> list[ServiceSummary]:
-        """Every service that was started here, served models included, by name."""
+        """List the services and served models that were started on this daemon, sorted by name."""
         rows = [self._summary(service) for service in self._services().values()]
-        rows += map(_model_summary, self._kept_models().values())
+        rows += map(_model_summary, self._controlled_models().values())
         return sorted(rows, key=lambda row: row.service)
 
     def get(self, service: str) -> ServiceDetail:
-        """One service, and the nodes that have had it."""
-        if (model := self._kept_models().get(service)) is not None:
+        """Return a service's summary and the history of the nodes that have run it."""
+        if (model := self._controlled_models().get(service)) is not None:
             return _model_detail(model)
         known = self._find(service)
         tenures = [self._tenure(tenure) for tenure in known.tenures]
         return ServiceDetail(**asdict(self._summary(known)), tenures=tenures)
 
     async def start(self, request: StartServiceRequest) -> ServiceDetail:
-        """Keep a program going. Raises InputError "bad-service", MeshError "service-exists" or
-        "services-full", and what a job is refused with.
+        """Start a service, which runs one turn of its program every `every_s` seconds.
+
+        Raises:
+            InputError: "bad-service" if the name, the interval or the shape of the job is invalid.
+            MeshError: "service-exists" if the name is in use, "services-full" if this daemon has
+                the maximum number of services, or an error of job admission.
         """
         name = request.service
         every_s = request.every_s
         services = self._services()
         self._context.check_store()
         if not _NAME.fullmatch(name):
-            message = f"{name!r} is no name of a service (1 to 24 of a-z, 0-9 and -)"
+            message = f"{name!r} is not a valid service name (1 to 24 of a-z, 0-9 and -)"
             raise InputError("bad-service", message)
         if every_s < EVERY_MIN_S:
-            message = f"a service takes a turn every {EVERY_MIN_S:g} s at most"
+            message = f"the interval between a service's turns must be at least {EVERY_MIN_S:g} s"
             raise InputError("bad-service", message)
         spec = admit(self._context, request.spec)
         if len(spec.shards) != 1 or spec.shards[0].input is not None or spec.stages:
-            message = "a turn of a service is one shard whose input is the last state"
+            message = "a service must be one shard with no input or stages: its input is its state"
             raise InputError("bad-service", message)
-        if (name in services and not services[name].row.stopped) or name in self._kept_models():
-            message = f"{name} is kept going already; end it with: meshd region stop {name}"
+        if (
+            name in services and not services[name].row.stopped
+        ) or name in self._controlled_models():
+            message = f"{name} is already running; stop it with: meshd region stop {name}"
             raise MeshError("service-exists", message)
         if name not in services and len(services) >= SERVICES_MAX:
             raise MeshError("services-full", f"this daemon has {SERVICES_MAX} services already")
@@ -88,17 +100,18 @@ class ServicesApi:
         return self.get(name)
 
     async def ask(self, service: str, request: AskServiceRequest) -> ServiceAnswer:
-        """Give a service a request, and wait for the state that it has made of it.
+        """Send a request to a service and return the state produced by the turn that handles it.
 
-        Raises MeshError "not-running", the code by which its turns fail, or "time-out": the request
-        may be taken yet.
+        Raises:
+            MeshError: "not-running" if the service was stopped, the error code of its turns if they
+                fail, or "time-out". After a timeout the request may still be processed.
         """
-        if service in self._kept_models():
+        if service in self._controlled_models():
             raise MeshError("wrong-kind", f"{service} is a model; ask it: meshd infer {service}")
         known = self._find(service)
         if known.row.stopped:
             raise MeshError("not-running", f"{service} was stopped")
-        if known.failures > 1:  # one may be the node's fault
+        if known.failures > 1:  # a single failure may be the fault of the node that ran the turn
             raise MeshError(known.code, f"{service} does not answer: {self._diagnosis(known)}")
         number = secrets.token_hex(8)
 
@@ -107,42 +120,46 @@ class ServicesApi:
 
         with self._driver.subscribe(concerned) as subscription, trio.move_on_after(request.wait_s):
             self._driver.post(ServiceRequested(service, number, request.text))
-            note = await subscription.next()  # the state is on disk by then
+            note = await subscription.next()  # reported only after the new state is on disk
             assert isinstance(note, Note)
             if note.code == "request-failed":
                 code = str(note.fields["code"])
-                raise MeshError(code, f"{service} fails when it is asked that ({code})")
+                raise MeshError(code, f"{service} failed on this request ({code})")
             if note.code != "service-answered":
                 raise MeshError(note.code, f"{service} has too many requests already")
             state = self._find(service).row.state
             turn = note.fields["turn"]
             assert state is not None and isinstance(turn, int)
             return ServiceAnswer(service=service, turn=turn, state=state, text=self._text(state))
-        raise self._silence(service, request.wait_s)
+        raise self._timeout_error(service, request.wait_s)
 
     async def stop(self, service: str) -> ServiceDetail:
-        """No further turn; the last state stays."""
-        if service in self._kept_models():
+        """Stop a service so that it runs no more turns. Its last state is kept."""
+        if service in self._controlled_models():
             return _model_detail(await self._models.stop_serving(service))
         await self._driver.submit(ServiceEnded(self._find(service).name))
         return self.get(service)
 
-    def _silence(self, service: str, wait_s: float) -> MeshError:
+    def _timeout_error(self, service: str, wait_s: float) -> MeshError:
+        """Build the timeout error for an unanswered request, with the reason if one is known."""
         why = self._diagnosis(self._find(service))
-        message = f"{service} did not answer within {wait_s:g} s; it may yet"
+        message = (
+            f"{service} did not answer within {wait_s:g} s (the request may still be processed)"
+        )
         return MeshError("time-out", f"{message}: {why}" if why else message)
 
     def _services(self) -> dict[str, Service]:
         return {service.name: service for service in self._context.node.services.view()}
 
-    def _kept_models(self) -> dict[str, ServedModel]:
+    def _controlled_models(self) -> dict[str, ServedModel]:
+        """Return the served models whose controller is this daemon, by name."""
         return {model.name: model for model in self._models.served() if model.status != "elsewhere"}
 
     def _find(self, name: str) -> Service:
         services = self._services()
         if name not in services:
             known = ", ".join(sorted(services)) or "none"
-            message = f"no service {name!r} is kept here; there is: {known}"
+            message = f"this daemon has no service {name!r}; its services: {known}"
             raise NotFound("unknown-service", message)
         return services[name]
 
@@ -185,7 +202,7 @@ class ServicesApi:
         )
 
     def _text(self, state: Cid | None) -> str | None:
-        """The beginning of a state, if that is text."""
+        """Return the first `SHOWN_BYTES` of a state blob as text; None if missing or not UTF-8."""
         size = None if state is None else self._context.blobs.size(state)
         if state is None or size is None:
             return None
@@ -196,28 +213,28 @@ class ServicesApi:
             return None
 
     def _diagnosis(self, service: Service) -> str:
-        """Why it does not get on, for people; "" while it does."""
+        """Explain why a service is failing or stalled, or return "" if it is healthy or stopped."""
         row = service.row
         now = self._context.clock.now()
         if row.stopped:
             return ""
         if service.code:
-            return f"its last turn came to nothing ({service.code})"
+            return f"its last turn failed ({service.code})"
         if row.job is not None or service.due_at > now:
             return ""
         region = row.spec.placement.region
         plan = self._context.node.router.plan
         if region is None or plan is None or plan.trajectory is None:
-            return "no node takes its next turn"
+            return "no node is available to run its next turn"
         return self._next_pass(plan, coverage_of(plan, region), now)
 
     def _next_pass(self, plan: ContactPlan, times: CoverageTimes, now: Instant) -> str:
-        """Which node is there next, of a region where none takes a turn."""
+        """Explain why no node runs a regional service, naming the next node to pass over if any."""
         router = self._context.node.router
         flying = [site for site in times.by_site if plan.kinds[site] == "satellite"]
         nodes = {site: node for site in flying if (node := router.node_at(site))}
         if any(times.until(site, now) for site in nodes):
-            return "no node over its region takes its next turn"
+            return "no node over its region is available to run its next turn"
         passes = [(at, site) for site in nodes if (at := times.after(site, now))]
         if not passes:
             return f"no node known here is over its region before {format_time(times.end)}"
@@ -227,7 +244,7 @@ class ServicesApi:
 
 
 def _model_summary(model: ServedModel) -> ServiceSummary:
-    """A served model as a service: its turns are the answers that its present clients have had."""
+    """Summarise a served model as a service, counting responses to its current clients as turns."""
     serving = next((row for row in model.replicas if row.role == "serving"), None)
     following = next((row for row in model.replicas if row.role in ("successor", "spare")), None)
     return ServiceSummary(
@@ -252,5 +269,5 @@ def _model_summary(model: ServedModel) -> ServiceSummary:
 
 
 def _model_detail(model: ServedModel) -> ServiceDetail:
-    """Its tenures are in `ServedModel.hand_overs`."""
+    """Describe a served model as a service, with no tenures; `ServedModel.hand_overs` has those."""
     return ServiceDetail(**asdict(_model_summary(model)), tenures=[])
