@@ -1,12 +1,15 @@
-"""Jobs: shards with leases, results, and the nodes that lead, run and keep them.
+"""Distributed execution of jobs: leasing shards to nodes, running them and collecting results.
 
-`scheduler` is the machine of this room, and hands each event and message to one of its parts. Read
-`coordinator` first: it leads the jobs that were submitted to this node, with `job` for one of them,
-`leases` for the holders of its shards and `stages` for what can start. The other parts:
+`scheduler` is the package's state machine, and dispatches each event and message to a component.
+Start with `coordinator`, which drives the jobs that this node leads. It uses `job` for the state of
+one job, `leases` to track which node holds each shard, and `stages` to decide which shards can
+start. The other components are:
 
-- `shard_runner` runs shards for schedulers, its own node among them; `stealing` fetches more work.
-- `sink` keeps results that end their journey here.
-- `replicator` keeps the record of each job on several nodes by Raft.
+- `shard_runner` runs shards for coordinators, including the one on its own node.
+- `stealing` asks busy nodes for work when this node is idle.
+- `sink` fetches and stores the results whose destination is this node.
+- `replicator` replicates each job's record to several nodes with Raft.
 
-`services` sits on top: programs with a state, whose every turn is a job.
+`services` builds stateful programs on top of these, by running each step as a job. In messages and
+arguments, the node that coordinates a job is called its "scheduler".
 """

@@ -1,8 +1,9 @@
-"""Bundles: tiny shards of one job that a node gets together, and reports under one signature.
+"""Batching of tiny shards: a node is offered many at once and reports them under one signature.
 
-Beacons are older than such a queue lasts, and an auction costs more than a run. So a node gets its
-next bundle when it reports the last but one. Each shard keeps its own row and epoch: of a bundle
-that is lost, only shards without a result run again.
+Normal placement does not suit such shards, because their queue drains faster than load beacons are
+updated, and an auction costs more than running a shard. Instead, a node has at most two batches and
+is sent the next when it has finished one. Each shard keeps its own row and lease epoch, so if a
+batch is lost, only the shards without a result run again.
 """
 
 from __future__ import annotations
@@ -22,20 +23,25 @@ from protocols.receipt import BATCH_SHARDS_MAX
 from protocols.types import MILLISECOND, Instant, NodeId
 
 BATCH_NS = 50 * MILLISECOND
-"""The work of a bundle for each slot, and the longest that a result waits for the others."""
+"""Target run time of a batch per slot, and the longest run time of a shard that is batched.
+
+It is also the longest that a node delays a result in order to report it with others.
+"""
 
 BATCHED_SHARDS_MIN = 65
-"""Shards of a job: fewer are placed by one auction."""
+"""Minimum number of shards for a job to be batched. A smaller job needs only one auction."""
 
 _FEATURES = frozenset([SHARD_BATCHES])
+"""The protocol features that a node must advertise to take part in batching."""
 
 
 def accepts_batches(router: Router, node: NodeId) -> bool:
+    """Return whether a node's release supports batches of shards and their shared signature."""
     return not missing_features(router, node, _FEATURES)
 
 
 def is_tiny(job: ActiveJob) -> bool:
-    """Whether its shards are many, independent, and short by what they took."""
+    """Return whether a job qualifies for batching: many independent shards, measured as short."""
     spec = job.row.spec
     is_plain = not (job.staged or spec.stages or job.row.copies or spec.placement.spread)
     return is_plain and len(job.shards) >= BATCHED_SHARDS_MIN and 0 < job.run_ns <= BATCH_NS
@@ -43,7 +49,11 @@ def is_tiny(job: ActiveJob) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class ShardBatcher:
-    """Chooses nodes and the shards of their bundles; the caller offers each before the next."""
+    """Assigns the waiting shards of a job to nodes in batches, without an auction.
+
+    The methods lazily yield (node, shard numbers). The caller must offer each batch before it takes
+    the next, or the same shards would be chosen twice.
+    """
 
     router: Router
     loads: LoadTable
@@ -52,14 +62,17 @@ class ShardBatcher:
     def refill(
         self, job: ActiveJob, node: NodeId, now: Instant
     ) -> Iterator[tuple[NodeId, list[int]]]:
-        """A node has reported a result."""
+        """Yield another batch for a node that reported a result, if it has at most one left."""
         is_low = job.unfinished[node] <= job.batch_sizes.get(node, BATCH_SHARDS_MAX)
         if is_low and job.waiting:
             candidate = self.loads.candidate(node, job.row.spec.kind, job.sink, now)
             yield from self._batches(job, [candidate] if candidate else [], now)
 
     def recruit(self, job: ActiveJob, now: Instant) -> Iterator[tuple[NodeId, list[int]]]:
-        """Idle nodes that have had none, and can answer before the others have done it all."""
+        """Yield first batches for idle nodes that can return results before the job is done.
+
+        Each call at most doubles the number of nodes that have been given batches.
+        """
         left_ns = len(job.waiting) * job.run_ns // max(1, len(job.batch_sizes))
         idle = [
             each
@@ -89,7 +102,10 @@ class ShardBatcher:
             yield each.node, list(islice(free, max(0, room)))
 
     def _size(self, job: ActiveJob, candidate: Candidate) -> int:
-        """It lasts until the next one can be there; smaller towards the end of the job."""
+        """Return a batch size that keeps a node busy until its next batch can arrive.
+
+        Batches shrink towards the end of the job, so that the remaining shards are spread out.
+        """
         lasts_ns = candidate.slots * (BATCH_NS + 2 * candidate.to_ns)
         share = len(job.waiting) // (1 + len(job.batch_sizes))
         return max(1, min(lasts_ns // job.run_ns, max(share, 4), BATCH_SHARDS_MAX))

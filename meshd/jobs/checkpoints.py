@@ -1,7 +1,8 @@
-"""The newest checkpoint of each shard under way, kept here for the next holder.
+"""The coordinator's copies of shard checkpoints, from which another node can resume a shard.
 
-A program may save its state while it runs (`limits.checkpoint_s`). Its holder reports that; the
-state is fetched, and counts once it is here: a copy at the holder alone would be lost with it.
+A program may save its state while it runs (`limits.checkpoint_s`). The node that runs it reports
+each checkpoint, and the coordinator fetches it. A checkpoint is used only once it is stored here,
+because a copy on the running node alone would be lost with that node.
 """
 
 from __future__ import annotations
@@ -18,20 +19,24 @@ from protocols.job import CheckpointSaved
 from protocols.types import SECOND, Cid, Instant, JobId, NodeId
 
 FETCH_NS = 60 * SECOND
+"""Timeout for fetching a checkpoint from the node that saved it."""
 
 
 class Checkpoints:
-    """Fetches one checkpoint of a shard at a time; those saved meanwhile are passed over."""
+    """Fetches and keeps the newest checkpoint of every unfinished shard that this node leads.
+
+    Only one checkpoint per shard is fetched at a time. Any that are reported meanwhile are skipped.
+    """
 
     def __init__(self, me: NodeId, store: JobStore, replicator: JobReplicator | None) -> None:
         self._me = me
         self._store = store
         self._replicator = replicator
         self._arriving: dict[tuple[JobId, int], CheckpointAvailable] = {}
-        """Checkpoints that are being fetched, as they will be announced to the other replicas."""
+        """Checkpoints being fetched, by (job, shard), as the messages to send to guardians."""
 
     def on_saved(self, job: ActiveJob, source: NodeId, saved: CheckpointSaved) -> list[Effect]:
-        """The holder of a shard has a newer checkpoint."""
+        """Fetch a newly reported checkpoint, unless one is already being fetched for the shard."""
         key = (job.name, saved.shard)
         if key in self._arriving:
             return []
@@ -39,7 +44,7 @@ class Checkpoints:
         return [BlobWanted(saved.state, source, FETCH_NS)]
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
-        """A blob is here whole. If it is a checkpoint, keep and replicate it."""
+        """Record and replicate the checkpoint, if any, that a newly stored blob contains."""
         effects: list[Effect] = []
         for key in [key for key, entry in self._arriving.items() if entry.state == cid]:
             checkpoint = self._arriving.pop(key)
@@ -50,12 +55,12 @@ class Checkpoints:
         return effects
 
     def on_blob_failed(self, cid: Cid) -> None:
-        """It could not be fetched: the next one may."""
+        """Abandon a checkpoint whose fetch failed, so that the shard's next one can be fetched."""
         for key in [key for key, entry in self._arriving.items() if entry.state == cid]:
             del self._arriving[key]
 
     def keep(self, checkpoint: CheckpointAvailable) -> list[Effect]:
-        """A checkpoint that is here replaces the last one of its shard, if it is newer."""
+        """Make a locally stored checkpoint its shard's current one, or release it if obsolete."""
         if not self._is_newer(checkpoint):
             return [BlobUnwanted(checkpoint.state)]
         job = self._store.running[checkpoint.job]
@@ -67,7 +72,7 @@ class Checkpoints:
         return [self._store.keep_shard(job, shard), *dropped, report]
 
     def _is_newer(self, checkpoint: CheckpointAvailable) -> bool:
-        """Whether a holder may go on from it, and from no later one."""
+        """Return whether the shard is undelivered and this is its most advanced checkpoint."""
         job = self._store.running.get(checkpoint.job)
         row = job.shards[checkpoint.shard] if job else None
         if row is None or row.phase is Phase.DELIVERED:
@@ -75,7 +80,7 @@ class Checkpoints:
         return checkpoint.ran_ns > row.saved_ns
 
     def drop(self, job: ActiveJob, shard: int) -> list[Effect]:
-        """No holder will go on from this shard's checkpoint."""
+        """Remove a shard's checkpoint from its row and release the blob."""
         row = job.shards[shard]
         if row.saved is None:
             return []
@@ -83,7 +88,7 @@ class Checkpoints:
         return [BlobUnwanted(row.saved)]
 
     def restore(self, job: ActiveJob) -> list[Effect]:
-        """After a restart the checkpoints are here still, and needed still."""
+        """Pin a job's checkpoints in the local blob store again after a restart."""
         lifetime_ns = round(job.row.spec.deadline_s * SECOND)
         saved = (row.saved for row in job.shards if row.saved is not None)
         return [BlobWanted(cid, self._me, lifetime_ns) for cid in saved]

@@ -1,11 +1,11 @@
-"""The jobs that this node leads: it has their shards placed, and sees each job to its end.
+"""The coordinator, which drives each job that this node leads from submission to its end.
 
-`JobCoordinator` takes what happens to a job (submitted, a report of a holder, a lost node,
-committed rows) and decides what follows. `ShardDispatcher` has nodes found for waiting shards and
-offers these to them. What a single lease does is in `leases`.
+`JobCoordinator` handles a job's events, such as its submission, a report on a shard, a node failure
+or a Raft commit. `ShardDispatcher` finds nodes for waiting shards and sends the offers. The life
+cycle of an individual lease is in `leases`.
 
-Every promise is persisted before it is made. Where other nodes keep the record of a job too,
-results and the end of the job count once a majority has them (`apply_replication`).
+State is persisted before any message that depends on it is sent. For a replicated job, results and
+the end of the job take effect only once a quorum has stored them (`apply_replication`).
 """
 
 from __future__ import annotations
@@ -78,33 +78,42 @@ from protocols.jobspec import PlacementSpec
 from protocols.types import SECOND, Instant, JobId, NodeId
 
 JOBS_MAX = 1_024
-"""Under way at once."""
+"""Maximum number of running jobs that one node coordinates at a time."""
 
 RESTORED_NS = 30 * SECOND
-"""After a restart, how long a holder with an output that other shards take has to be heard of."""
+"""Time after a coordinator restart in which holders of intermediate outputs must renew leases."""
 
 OFFERS_MAX = 64
-"""Of one job under way. Thousands at once would keep a mesh busy for longer than their holders are
-given to accept, and be offered again.
+"""Maximum number of one job's shards that are being placed or awaiting acceptance at a time.
+
+Thousands of simultaneous offers would keep the mesh busy for so long that they would time out and
+be sent again.
 """
 
 NEXT_OFFERS_NS = SECOND // 10
-"""How long until more are offered, at the latest."""
+"""Maximum delay before the next round of offers for a job that has too many shards for
+one round.
+"""
 
 LIGHT_BYTES = 1 << 20
-"""Files that reach another node in no time worth counting."""
+"""Size up to which a job's files are considered to reach another node in negligible time."""
 
-BATCHED = "in a bundle of tiny shards: it was running out of work"
+BATCHED = "sent in a batch of tiny shards: the node was running out of work"
+"""The placement explanation shown for a shard that was offered in a batch, without an auction."""
 
 LOOK_AGAIN_NS = SECOND
-"""How long until nodes are looked for again where none had room or power."""
+"""Initial delay before placement is retried when no node could take a shard."""
 
 DOUBLINGS_MAX = 3
-"""Of that pause."""
+"""Maximum number of times that the placement retry delay doubles (exponential backoff)."""
 
 
 class JobCoordinator:
-    """Every shard fails and moves alone; a job ends with its last result, or at its deadline."""
+    """Accepts jobs, leases their shards to nodes, and decides when each job has ended.
+
+    A shard that fails or loses its node is retried on its own, without affecting the others. A job
+    ends when its last result is delivered, when it fails or is cancelled, or at its deadline.
+    """
 
     def __init__(
         self,
@@ -120,7 +129,7 @@ class JobCoordinator:
         self._rng = rng
         self._loads = loads
         self._replicator = replicator
-        """None where no other node keeps records of jobs."""
+        """The Raft replication of job records, or None if jobs are never replicated."""
         self.store = JobStore(me)
         self._leases = Leases(me, router, loads, self.store, replicator, revision)
         self._sink_failover = SinkFailover(me, router, self.store, self._leases, replicator)
@@ -128,12 +137,13 @@ class JobCoordinator:
         transfer_costs = TransferCosts(me, router)
         self.broker = ResourceBroker(me, loads, constraints, transfer_costs, rng, router.pace)
         voters = LastVoters(loads, constraints) if revision >= 2 else None
-        bundler = ShardBatcher(router, loads, constraints) if revision >= 2 else None
+        batcher = ShardBatcher(router, loads, constraints) if revision >= 2 else None
         self._dispatcher = ShardDispatcher(
-            self.store, self._leases, self.broker, rng, voters, bundler
+            self.store, self._leases, self.broker, rng, voters, batcher
         )
 
     def view(self) -> tuple[JobView, ...]:
+        """Return a snapshot of every job that this node coordinates, including ended jobs."""
         return tuple(job.view() for job in self.store.jobs.values())
 
     def names(self) -> Collection[JobId]:
@@ -144,11 +154,12 @@ class JobCoordinator:
         return job.view() if job else None
 
     def log(self, name: JobId) -> JobLog:
+        """Return a job's buffered log output, which is empty if the job is unknown."""
         job = self.store.jobs.get(name)
         return job.log if job else JobLog()
 
     def placement_of(self, name: JobId, shard: int) -> tuple[Instant, list[RankedCandidate]] | None:
-        """When a shard was placed last, and how each candidate stood."""
+        """Return when a shard was last placed and how the candidates ranked; None if unknown."""
         explanation = self.broker.explain(name, shard)
         job = self.store.jobs.get(name)
         if job and shard < len(job.watches) and (at := job.watches[shard].batched_at):
@@ -164,10 +175,10 @@ class JobCoordinator:
         times = (self.store.next_deadline(), self.broker.next_deadline())
         return min((at for at in times if at is not None), default=None)
 
-    # --- what its own node asks for -------------------------------------------------------------
+    # --- commands from the local node -----------------------------------------------------------
 
     def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
-        """Go on with the jobs on disk."""
+        """Resume the running jobs found in the stored rows after a restart."""
         effects: list[Effect] = []
         for job in self.store.restore(rows):
             if job.running:
@@ -182,6 +193,12 @@ class JobCoordinator:
         return effects
 
     def submit(self, event: JobSubmitted, now: Instant) -> list[Effect]:
+        """Persist a new job, start replicating it and begin to place its shards.
+
+        The job is reported as "accepted" immediately, or once its guardians have it if it is
+        replicated. It is "refused" with "job-exists" if the id is in use, or with "book-full" if
+        `JOBS_MAX` jobs are running.
+        """
         is_replica = self._replicator is not None and self._replicator.is_replicated(event.job)
         if event.job in self.store.jobs or is_replica:
             return [ReportJob(event.job, "refused", code="job-exists")]
@@ -203,22 +220,26 @@ class JobCoordinator:
         )
         if not self._is_replicated(job):
             effects.append(ReportJob(job.name, "accepted"))
-        # Offers leave first: the work takes longer than to replicate the job.
+        # Send the offers first, because running the shards takes longer than replicating the job.
         return [*effects, *self._pin(job), *self._advance(job, now), *replicated]
 
     def cancel(self, name: JobId, now: Instant) -> list[Effect]:
+        """End a running job as cancelled. Do nothing if the job is unknown or has ended."""
         job = self.store.running.get(name)
         return [] if job is None else self._end(job, JobStatus.CANCELLED, "cancelled", now)
 
     def forget(self, name: JobId) -> list[Effect]:
-        """Drop a job that has ended."""
+        """Delete an ended job and its stored rows. A running job is left alone."""
         job = self.store.jobs.get(name)
         return [] if job is None or job.running else self.store.drop(job)
 
-    # --- what holders and sinks report ----------------------------------------------------------
+    # --- messages from holders and sinks --------------------------------------------------------
 
     def on_message(self, source: NodeId, message: ShardMessage, now: Instant) -> list[Effect]:
-        """A holder or a sink reports on a shard. What it may not report is refused with a code."""
+        """Handle a message about one shard from the node that holds it or from the job's sink.
+
+        A message with a stale epoch, or from the wrong node, is rejected with an error code.
+        """
         if isinstance(message, Finished):
             self._loads.on_ended(source, (message.job, message.shard))
         job = self.store.jobs.get(message.job)
@@ -241,6 +262,9 @@ class JobCoordinator:
         return persist_first([*effects, *self._advance(job, now)])
 
     def on_renewal(self, source: NodeId, renew: Renew, now: Instant) -> list[Effect]:
+        """Extend the leases that a node has renewed, and reject or adopt any that are not
+        current.
+        """
         effects: list[Effect] = []
         for lease in renew.leases:
             job = self.store.jobs.get(lease.job)
@@ -249,14 +273,14 @@ class JobCoordinator:
                 effects += self._leases.refuse(job, source, lease, refusal, now)
             elif job.shards[lease.shard].phase is Phase.FINISHED:
                 effects += self._leases.announce_result(job, lease.shard, now)
-            elif job.shards[lease.shard].phase is Phase.OFFERED:  # its `Accept` was lost
+            elif job.shards[lease.shard].phase is Phase.OFFERED:  # The `Accept` was lost.
                 effects += self._leases.on_accept(job, lease.shard, source, now)
             else:
                 effects += self._leases.on_renewal(job, lease, now)
         return persist_first(effects)
 
     def on_bad_receipt(self, source: NodeId, finished: Finished, now: Instant) -> list[Effect]:
-        """A result without a valid receipt does not count: another node gets the shard."""
+        """Discard a result that lacks a valid receipt, and reassign its shard to another node."""
         job = self.store.jobs.get(finished.job)
         if job is None or _refusal(job, source, finished):
             return []
@@ -266,12 +290,15 @@ class JobCoordinator:
         return persist_first([*expired, *self._advance(job, now)])
 
     def on_bid(self, source: NodeId, bid: Bid, now: Instant) -> list[Effect]:
-        """A node that was probed says when it could start."""
+        """Pass a probed node's bid to the broker, and offer any shards that are now placed."""
         self.broker.on_bid(source, bid, now)
         return persist_first(self._dispatcher.offer_placed(now))
 
     def on_yield(self, source: NodeId, proposal: Yield, now: Instant) -> list[Effect]:
-        """A holder knows an idle node that would be quicker for a shard that waits there."""
+        """Move a queued shard to the idle node that its holder proposes (work stealing).
+
+        The proposal is ignored if the job has placement constraints or the node is not eligible.
+        """
         job = self.store.jobs.get(proposal.job)
         number = proposal.shard
         node = proposal.node
@@ -284,7 +311,7 @@ class JobCoordinator:
             job.shards[number].phase is not Phase.HELD
             or spec.placement != PlacementSpec()
             or self._constraints.permanent_reasons(spec, (node,))
-            or not stages.may_begin(job, number)  # its inputs may be lost since
+            or not stages.may_begin(job, number)  # Its inputs may have been lost meanwhile.
             or node in stages.refused(job, number)
             or not self._loads.accepts(node, work.kind, job.sink, now)
         ):
@@ -293,10 +320,13 @@ class JobCoordinator:
         lot = self.broker.lot(work, shard)
         return persist_first([*effects, *self._leases.grant(job, number, node, now, lot)])
 
-    # --- what else happens ----------------------------------------------------------------------
+    # --- other events and timers ----------------------------------------------------------------
 
     def on_packet_lost(self, lost: PayloadLost, now: Instant) -> list[Effect]:
-        """A message to a holder or a sink did not arrive. The next wake-up places anew."""
+        """Handle the loss of an offer or a result announcement.
+
+        A shard whose offer was lost is placed again by the next call to `wake`.
+        """
         for job in self.store.running.values():
             shard = job.packets.pop(lost.packet, None)
             if shard is not None:
@@ -305,7 +335,11 @@ class JobCoordinator:
         return []
 
     def on_verdict(self, node: NodeId, verdict: str, now: Instant) -> list[Effect]:
-        """Its neighbours report that a node is dead: its shards are placed before leases end."""
+        """React to the failure detector's new verdict on a node.
+
+        If the node is "gone", its shards are reassigned without waiting for their leases to expire.
+        If it is a job's sink, the sink failover timer is started or cancelled.
+        """
         effects: list[Effect] = []
         is_gone = verdict == "gone"
         for job in list(self.store.running.values()):
@@ -318,12 +352,12 @@ class JobCoordinator:
         return persist_first(effects)
 
     def on_blob_stored(self, stored: BlobStored, now: Instant) -> list[Effect]:
-        """A blob is here: an input whose size counts, or the checkpoint of a shard."""
+        """Record a new blob's size for placement estimates, and keep it if it is a checkpoint."""
         self.broker.transfer_costs.set_size(stored.cid, stored.size)
         return self._leases.checkpoints.on_blob_stored(stored.cid, now)
 
     def on_blob_failed(self, failed: BlobFailed, now: Instant) -> list[Effect]:
-        """A job whose own files are not in this node's store cannot run."""
+        """Handle a failed fetch, and fail any job whose own files are missing from this node."""
         effects: list[Effect] = []
         self._leases.checkpoints.on_blob_failed(failed.cid)
         for job in list(self.store.running.values()):
@@ -332,9 +366,11 @@ class JobCoordinator:
         return effects
 
     def wake(self, now: Instant) -> list[Effect]:
+        """Handle due timers: lease expiries, job deadlines, sink failover and placement retries."""
         self.broker.wake(now)
         effects: list[Effect] = []
-        for job in self.store.running.values():  # first: lost outputs feed no shard any more
+        # Expire leases first, so that no new offer refers to an output that has been lost.
+        for job in self.store.running.values():
             for shard in job.expired(now) if now < job.deadline else ():
                 effects += self._leases.expire(job, shard, now)
         effects += self._dispatcher.offer_placed(now)
@@ -345,7 +381,7 @@ class JobCoordinator:
             if job.sink_lost_at is not None and job.sink_lost_at <= now:
                 effects += self._sink_failover.propose_new_sink(job, now)
             if job.unplaceable_count and job.place_at is not None and job.place_at <= now:
-                for index in job.waiting:  # nodes that were full may have room by now
+                for index in job.waiting:  # Nodes that were full may have capacity by now.
                     job.watches[index].readmit(now)
             effects += self._advance(job, now)
         return persist_first(effects)
@@ -353,7 +389,7 @@ class JobCoordinator:
     # --- replicated jobs ------------------------------------------------------------------------
 
     def apply_replication(self, now: Instant) -> list[Effect]:
-        """Do what follows from committed rows and changes of leadership."""
+        """Apply the Raft commits and leadership changes that occurred since the last call."""
         effects: list[Effect] = []
         while self._replicator and (events := self._replicator.take_events()):
             for event in events:
@@ -383,7 +419,10 @@ class JobCoordinator:
         return self._replicator is not None and self._replicator.is_replicated(job.name)
 
     def _propose_result(self, job: ActiveJob, stored: ResultStored, now: Instant) -> list[Effect]:
-        """A result is at its sink: replicate that. The end of the job goes with the last one."""
+        """Propose a result that the sink has stored to the job's Raft group.
+
+        If it is the last result, the end of the job is proposed in the same commit.
+        """
         row = job.shards[stored.shard]
         if self._replicator is None or row.phase is not Phase.FINISHED:
             return []
@@ -395,7 +434,7 @@ class JobCoordinator:
         return self._replicator.propose(job.name, rows, now)
 
     def _on_committed(self, job: ActiveJob, rows: dict[str, bytes], now: Instant) -> list[Effect]:
-        """These sinks and results count now, and maybe the end of the job."""
+        """Apply newly committed rows: changes of sink, delivered results and the job's end."""
         effects: list[Effect] = []
         for number, sink in sinks_of(rows).items():
             if number > len(job.row.sinks):
@@ -408,9 +447,12 @@ class JobCoordinator:
         return [*effects, *self._advance(job, now)]
 
     def _take_over(self, event: BecameLeader, now: Instant) -> list[Effect]:
-        """Go on with a job whose leader is lost: shards that no holder claims are placed anew."""
+        """Start coordinating a job after this node has become the leader of its Raft group.
+
+        Shards that no node claims within the claim window are placed again.
+        """
         known = self.store.jobs.get(event.job)
-        if known is not None:  # this node led it before a restart, and goes on
+        if known is not None:  # This node led the job before a restart and is resuming it.
             return [*self._keep_checkpoints(event), *self._on_committed(known, event.rows, now)]
         row = job_row_from(event.rows)
         job = self.store.add(event.job, row, shards_of(event.rows, row, event.term))
@@ -426,14 +468,14 @@ class JobCoordinator:
         return [*effects, *self._pin(job), *self._advance(job, now)] if job.running else effects
 
     def _keep_checkpoints(self, event: BecameLeader) -> list[Effect]:
-        """The next holders go on from the checkpoints that are here."""
+        """Record the checkpoints fetched as a follower, so that shards can resume from them."""
         keep = self._leases.checkpoints.keep
         return [effect for checkpoint in event.checkpoints for effect in keep(checkpoint)]
 
     # --- one job --------------------------------------------------------------------------------
 
     def _advance(self, job: ActiveJob, now: Instant) -> list[Effect]:
-        """End the job if it has come to that, or place what waits."""
+        """End the job if it has completed or failed; otherwise place its waiting shards if due."""
         effects = self._settle(job, now)
         has_ended = job.name not in self.store.running
         if has_ended or job.search_at is None or job.search_at > now:
@@ -441,6 +483,7 @@ class JobCoordinator:
         return persist_first([*effects, *self._dispatcher.place(job, now)])
 
     def _settle(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """End a running job if it has a failure code or all of its shards are delivered."""
         if not job.running:
             return []
         if job.failure_code:
@@ -455,14 +498,15 @@ class JobCoordinator:
         return [BlobWanted(cid, self._me, lifetime_ns) for cid in job.blobs]
 
     def _end(self, job: ActiveJob, status: JobStatus, code: str, now: Instant) -> list[Effect]:
+        """End a job immediately or, if it is replicated, propose the end to its Raft group."""
         row = replace(job.row, status=status, code=code, ended_at=now)
         if self._replicator and self._is_replicated(job):
-            self.store.running.pop(job.name, None)  # nothing goes on until that is committed
+            self.store.running.pop(job.name, None)  # Suspend the job until its end is committed.
             return self._replicator.propose(job.name, end_row(row), now)
         return self._close(job, row, now)
 
     def _close(self, job: ActiveJob, row: JobRow, now: Instant) -> list[Effect]:
-        """The job has ended, and that counts."""
+        """Make the end of a job final: persist and report it, and release its leases and blobs."""
         report = ReportJob(job.name, row.status.value, code=row.code)
         effects: list[Effect] = [self.store.end(job, row), report]
         for shard, _ in job.rows_held():
@@ -471,7 +515,7 @@ class JobCoordinator:
 
 
 class ShardDispatcher:
-    """Has the broker find nodes for waiting shards, and offers the shards to them."""
+    """Asks the broker for nodes for waiting shards, and offers each shard to the chosen node."""
 
     def __init__(
         self,
@@ -480,9 +524,9 @@ class ShardDispatcher:
         broker: ResourceBroker,
         rng: Random,
         voters: LastVoters | None,
-        bundler: ShardBatcher | None,
+        batcher: ShardBatcher | None,
     ) -> None:
-        self._batcher = bundler
+        self._batcher = batcher
         self._voters = voters
         self._store = store
         self._leases = leases
@@ -490,7 +534,7 @@ class ShardDispatcher:
         self._rng = rng
 
     def place(self, job: ActiveJob, now: Instant) -> list[Effect]:
-        """Look for nodes, for every shard that could start."""
+        """Start placing the job's shards that are ready to run, by auction or in batches."""
         job.place_at = None
         if self._batcher and is_tiny(job) and any(job.unfinished[n] for n in job.batch_sizes):
             job.place_at = now + NEXT_OFFERS_NS if job.waiting else None
@@ -518,7 +562,7 @@ class ShardDispatcher:
     def on_report(
         self, job: ActiveJob, node: NodeId, report: ShardMessage, now: Instant
     ) -> list[Effect]:
-        """More offers follow at once where the last are accepted, or a bundle is done."""
+        """Speed up further offers once all pending offers are accepted or a batch is finished."""
         if self._batcher is None or not job.waiting or job.name not in self._store.running:
             return []
         if is_tiny(job):
@@ -527,17 +571,17 @@ class ShardDispatcher:
                 job.place_at = min(job.place_at or job.deadline, now + NEXT_OFFERS_NS)
                 return self._offer_batches(job, self._batcher.refill(job, node, now), now)
         elif isinstance(report, Accept) and not job.count[Phase.OFFERED] and job.place_at:
-            # The first pause stays: the shards may turn out to be tiny.
+            # Do not shorten the first delay: the shards may turn out to be tiny enough to batch.
             is_long = now > job.row.submitted_at + NEXT_OFFERS_NS
             job.place_at = now if is_long and not job.unplaceable_count else job.place_at
         return []
 
     def _offer_batches(
-        self, job: ActiveJob, bundles: Iterable[tuple[NodeId, list[int]]], now: Instant
+        self, job: ActiveJob, batches: Iterable[tuple[NodeId, list[int]]], now: Instant
     ) -> list[Effect]:
         effects: list[Effect] = []
         lot = Lot(job.run_ns)
-        for node, shards in bundles:
+        for node, shards in batches:
             effects += dict.fromkeys(push for i in shards for push in stages.pushed(job, i, node))
             for shard in shards:
                 effects += self._leases.grant(job, shard, node, now, lot)
@@ -545,7 +589,7 @@ class ShardDispatcher:
         return effects
 
     def _due(self, job: ActiveJob, now: Instant) -> list[int]:
-        """Rows to place now: of a large job as many as may be under way."""
+        """Return the rows to place now, limited to `OFFERS_MAX` in flight for a large job."""
         if len(job.waiting) <= OFFERS_MAX or job.gangs:
             return stages.rows_to_place(job)
         room = max(0, OFFERS_MAX - len(job.being_placed) - job.count[Phase.OFFERED])
@@ -555,7 +599,9 @@ class ShardDispatcher:
         return rows[:room]
 
     def offer_placed(self, now: Instant) -> list[Effect]:
-        """Offer shards to the nodes that the broker has named for them."""
+        """Send offers for the shards that the broker has placed, and schedule retries for
+        the rest.
+        """
         effects: list[Effect] = []
         by_job: dict[JobId, list[ShardPlacement]] = {}
         for placement in self._broker.take_placements(now):
@@ -570,7 +616,7 @@ class ShardDispatcher:
                     placements[index] = dataclasses.replace(placement, node=voter)
                 effects += self._offer(job, placements[index], now)
             if job.row.copies:
-                job.place_at = now  # copies go to other nodes than these
+                job.place_at = now  # Place the verification copies next, on different nodes.
             unplaced = [placement.shard for placement in placements if placement.node is None]
             for gang in dict.fromkeys(job.gangs[i] for i in unplaced if i in job.gangs):
                 effects += self._leases.release_gang(job, gang, now)
@@ -590,21 +636,25 @@ class ShardDispatcher:
         return [*pushed, *self._leases.grant(job, shard, node, now, placement.lot)]
 
     def _schedule_search(self, job: ActiveJob, has_unplaced: bool, now: Instant) -> list[Effect]:
-        """Where there was no node for some shards, look again soon, then less and less often."""
+        """Schedule a placement retry with exponential backoff if any shard found no node."""
         if not has_unplaced:
             job.unplaceable_count = 0
             return []
         is_first = job.unplaceable_count == 0
         pause_ns = LOOK_AGAIN_NS << min(job.unplaceable_count, DOUBLINGS_MAX)
         job.unplaceable_count += 1
-        if job.gangs:  # two that are in each other's way do not come again together
+        if job.gangs:  # Add jitter, so that competing pipelines do not retry at the same time.
             pause_ns += self._rng.randrange(pause_ns)
         job.place_at = now + pause_ns
         return [ReportJob(job.name, "starved", code="no-candidates")] if is_first else []
 
 
 def _refusal(job: ActiveJob | None, source: NodeId, message: ShardMessage | Leased | Yield) -> str:
-    """Why a node may not report this of a shard now; empty when it may."""
+    """Return the code with which a message about a shard is rejected, or "" if it is valid.
+
+    This is the fencing check: the message must carry the row's current epoch and come from the node
+    entitled to send it, which is the lease holder or the sink.
+    """
     if job is None:
         return "unknown-job"
     if not job.running:
@@ -616,5 +666,5 @@ def _refusal(job: ActiveJob | None, source: NodeId, message: ShardMessage | Leas
         return "stale-epoch"
     is_of_sink = isinstance(message, ResultStored | ResultUnavailable)
     if is_of_sink and job.consumers[job.shard_of(message.shard)]:
-        return "unknown-shard"  # its output goes to other shards, never to the sink
+        return "unknown-shard"  # An intermediate output goes to other shards, never to the sink.
     return "" if source == (job.sink if is_of_sink else row.holder) else "not-the-holder"

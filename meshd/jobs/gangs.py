@@ -1,8 +1,10 @@
-"""Pipelines: shards that feed each other, one of each stage, which have their nodes together.
+"""Identification of pipelines, whose shards are placed together by gang scheduling.
 
-All parts of a pipeline are offered at once. Each holder fetches its part of the model and keeps a
-slot from when its inputs are expected. The first part begins when all are accepted, each other one
-when its inputs exist. A node that is lost gives up its own part alone.
+A pipeline (a "gang") is a group of shards that feed each other, with at most one from each stage.
+All its shards are offered at once. Each node prefetches its part of the model and reserves a slot
+from the time at which its inputs are expected. The first shard starts when all offers have been
+accepted, and each later shard starts when its inputs exist. If a node fails, only its own shard is
+placed again.
 """
 
 from __future__ import annotations
@@ -12,14 +14,18 @@ from collections.abc import Mapping
 from protocols.jobspec import JobSpec
 
 PARTS_MAX = 128
-"""Of all pipelines of a job: where there are more, each stage is placed when it can start."""
+"""Maximum number of shards in all pipelines of a job for gang scheduling to be used.
+
+In a larger job, each stage is placed separately once it can start.
+"""
 
 
 def gangs_of(spec: JobSpec) -> dict[int, tuple[int, ...]]:
-    """Of each shard that belongs to a pipeline, all that do, in order.
+    """Map each shard that is part of a pipeline to all shards of that pipeline, in order.
 
-    Where results are checked, or a place depends on the time or on other shards, there is none:
-    each stage is placed when it can start.
+    The result is empty if the job verifies its results, if its placement depends on time or on
+    other shards (`region`, `sunlit`, `spread`), or if it exceeds `PARTS_MAX`. Each stage is then
+    placed separately once it can start.
     """
     placement = spec.placement
     if spec.verify != "none" or placement.region or placement.sunlit or placement.spread:
@@ -37,7 +43,7 @@ def gangs_of(spec: JobSpec) -> dict[int, tuple[int, ...]]:
 
 
 def _connected(spec: JobSpec) -> list[int]:
-    """Of each shard, the first one that it is connected with by inputs: a union-find."""
+    """Return, for each shard, the lowest shard connected to it by dependencies (union-find)."""
     parents = list(range(len(spec.shards)))
 
     def root(index: int) -> int:
@@ -55,8 +61,14 @@ def _connected(spec: JobSpec) -> list[int]:
 def grouped(
     spec: JobSpec, gangs: Mapping[int, tuple[int, ...]], runs: Mapping[int, int]
 ) -> list[list[int]]:
-    """Rows by the stage of the shard that each runs, in order; before them those of pipelines by
-    their kind, each pipeline in one piece.
+    """Split rows into the groups that are placed together, in the order of placement.
+
+    Rows of pipelines come first, grouped by kind of work, with the rows of each pipeline adjacent.
+    All other rows follow, grouped by stage.
+
+    Args:
+        gangs: The job's pipelines, as returned by `gangs_of`.
+        runs: The shard that each row runs, by row number.
     """
     groups: dict[tuple[int, str], list[int]] = {}
     for number in sorted(runs, key=lambda i: (*gangs.get(i, ())[:1], i)):

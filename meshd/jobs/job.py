@@ -1,8 +1,8 @@
-"""One job under way, as the node that leads it works on it.
+"""The coordinator's in-memory state of one job.
 
-`ActiveJob` has a row for each shard of the specification, in its order, and behind those one for
-each copy, which another node runs to compare results. What must survive a restart is in the rows
-(`ShardRow`); each has a `ShardWatch` beside it with what it waits for.
+`ActiveJob` has one row for each shard of the job specification, in order, followed by one row for
+each redundant copy that is run to verify a result. A row (`ShardRow`) holds what must survive a
+restart. The `ShardWatch` with the same index holds the row's timers and other volatile state.
 """
 
 from __future__ import annotations
@@ -21,64 +21,82 @@ from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId, PacketId
 
 PACKETS_MAX = 65_536
-"""Offers and announcements on their way, of one job; the oldest are forgotten."""
+"""Maximum number of sent offers and result announcements tracked per job to detect their loss.
+
+Beyond this number the oldest are forgotten.
+"""
 
 _UNFINISHED = (Phase.OFFERED, Phase.HELD)
+"""The phases in which a shard is assigned to a node that has not finished it yet."""
 
 LOG_CHARS_MAX = 65_536
-"""Kept of one job; the oldest text goes first."""
+"""Maximum number of characters of log output kept per job. The oldest text is dropped first."""
 
 
 @dataclass(slots=True)
 class ActiveJob:
-    """Every change of a row goes through `put` and `expect`, which keep count."""
+    """The state of one job on the node that coordinates it.
+
+    Change a row only through `put`, and a lease's expiry only through `expect`. These methods keep
+    the counters and the timer heap consistent.
+    """
 
     name: JobId
     row: JobRow
     sink: NodeId
     deadline: Instant
     shards: list[ShardRow]
+    """The job's rows: one for each shard, followed by one for each verification copy."""
     watches: list[ShardWatch]
+    """The timers and other volatile state of each row, in the same order as `shards`."""
     consumers: list[tuple[int, ...]]
-    """Of each shard, those that take its output."""
+    """The shards that take each shard's output as an input, indexed by the producing shard."""
     copies: list[list[int]]
-    """Of each shard, the rows that run it, its own first."""
+    """The numbers of the rows that run each shard: its own row, then its verification copies."""
     results: int
-    """Shards whose outputs are results: those that no other shard takes."""
+    """Number of shards whose output is a final result, that is, not an input of another shard."""
     log: JobLog
     gangs: dict[int, tuple[int, ...]] = field(default_factory=dict)
-    """Of each shard of a pipeline, all that have their nodes together."""
+    """A map from each pipeline shard to all shards of its pipeline, which are placed together."""
     outputs: dict[int, Cid] = field(default_factory=dict)
-    """Of each shard that has been run, the output that counts."""
+    """The accepted output of each finished shard; with verification, the one that won the vote."""
     place_at: Instant | None = None
-    """When nodes are looked for again."""
+    """Time of the next attempt to place waiting shards, or None if none is scheduled."""
     claims_until: Instant = 0
-    """No shard is placed before: holders may claim those that they have."""
+    """End of the grace period after a takeover or restart, during which no shard is placed.
+
+    During this period, nodes can claim the shards that they are still running.
+    """
     unplaceable_count: int = 0
-    """How often in a row there was no node for some of its shards."""
+    """Number of consecutive placement attempts that found no node for at least one shard."""
     sink_lost_at: Instant | None = None
-    """When its sink is given up, unless it is heard of before."""
+    """Time at which the unreachable sink will be replaced; None if it is not considered gone."""
     failure_code: str = ""
-    """Why it cannot be completed any more."""
+    """The error code with which the job must fail, or empty while it can still complete."""
     packets: dict[PacketId, int] = field(default_factory=dict)
-    """Offers and announcements on their way, with their rows."""
+    """The row that each sent offer or result announcement concerns, by packet id."""
     waiting: dict[int, None] = field(default_factory=dict)
-    """Rows without a holder."""
+    """The numbers of the rows that are not assigned to any node, as an ordered set."""
     being_placed: set[int] = field(default_factory=set)
-    """Rows that a node is being looked for."""
+    """The numbers of the rows for which the broker is currently choosing a node."""
     count: Counter[Phase] = field(default_factory=Counter)
+    """Number of rows in each phase."""
     unfinished: Counter[NodeId | None] = field(default_factory=Counter)
-    """Rows that each node was offered and has not finished."""
+    """Number of rows that each node has been offered and has not finished yet."""
     run_ns: Duration = 0
-    """What its shards took lately, on average; 0 before the first."""
+    """Moving average of the measured run time of the job's shards; 0 until one has finished."""
     batch_sizes: dict[NodeId, int] = field(default_factory=dict)
-    """Of the nodes that have had a bundle."""
+    """The latest batch size of each node that has been given a batch of this job's shards."""
     _ends: list[tuple[Instant, int]] = field(default_factory=list)
-    """A heap of when watches end, with entries that have been put off since."""
+    """Min-heap of (lease expiry, row number). Entries outdated by a renewal are removed lazily."""
 
     @classmethod
     def of(cls, name: JobId, row: JobRow, me: NodeId, shards: list[ShardRow]) -> ActiveJob:
-        """A job with its rows as they stand."""
+        """Build a job's in-memory state from its job row and shard rows.
+
+        Args:
+            me: This node, which becomes the sink if the row names no sink and no home node.
+        """
         spec = row.spec
         consumers = _consumers(row.spec)
         copies = [[shard] for shard in range(len(spec.shards))]
@@ -109,50 +127,56 @@ class ActiveJob:
 
     @property
     def staged(self) -> bool:
-        """Some shards take the outputs of others."""
+        """Whether any shard of the job takes the output of another shard as an input."""
         return self.results < len(self.consumers)
 
     @property
     def blobs(self) -> list[Cid]:
-        """Its files and inputs."""
+        """The CIDs of all files and inputs that the job specification refers to."""
         return self.row.spec.cids
 
     @property
     def pinned_blobs(self) -> list[Cid]:
-        """What is kept here until it ends: its files, and the checkpoints of its shards."""
+        """The blobs that this node keeps until the job ends: its files and its checkpoints."""
         return [*self.blobs, *(row.saved for row in self.shards if row.saved is not None)]
 
     @property
     def holders(self) -> tuple[NodeId, ...]:
-        """Nodes that have or had its shards, one entry a shard."""
+        """The node that holds or has delivered each assigned row, with one entry per row."""
         return tuple(row.holder for row in self.shards if row.holder is not None)
 
     def view(self) -> JobView:
+        """Return an immutable snapshot of the job for status queries."""
         unplaceable = self.unplaceable_count > 0
         return JobView(self.name, self.row, self.sink, tuple(self.shards), unplaceable)
 
     # --- shards and their rows ------------------------------------------------------------------
 
     def shard_of(self, number: int) -> int:
-        """The shard that a row runs: itself, or what it is a copy of."""
+        """Return the shard that row `number` runs, which differs only for a verification copy."""
         own = len(self.consumers)
         return number if number < own else self.row.copies[number - own]
 
     def spec_of(self, number: int) -> ShardSpec:
+        """Return the specification of the shard that row `number` runs."""
         return self.row.spec.shards[self.shard_of(number)]
 
     def producer_of(self, shard: int) -> int | None:
-        """The row whose holder has the output that counts, once there is one."""
+        """Return the number of the row whose holder has a shard's accepted output, or None."""
         output = self.outputs.get(shard)
         finished = (i for i in self.copies[shard] if self.shards[i].phase is Phase.FINISHED)
         return next((i for i in finished if self.shards[i].output == output), None)
 
     def result_of(self, shard: int) -> ShardRow | None:
+        """Return the row whose holder has a shard's accepted output, or None if there is none."""
         number = self.producer_of(shard)
         return None if number is None else self.shards[number]
 
     def settle_output(self, shard: int) -> None:
-        """Settle which output counts: once there is one, it stays while a node has it."""
+        """Update which output of a shard is accepted, by a vote if the shard has copies.
+
+        An accepted output does not change as long as a node still holds it.
+        """
         if self.producer_of(shard) is not None:
             return
         self.outputs.pop(shard, None)
@@ -169,6 +193,7 @@ class ActiveJob:
             self.outputs[shard] = output
 
     def voting_rule(self, shard: int) -> verification.VotingRule:
+        """Return the rule that says how many nodes must agree on this shard's output."""
         if len(self.copies[shard]) == 1:
             return verification.SINGLE
         return verification.rule_of(self.row.spec.verify)
@@ -176,7 +201,7 @@ class ActiveJob:
     # --- changes --------------------------------------------------------------------------------
 
     def put(self, number: int, row: ShardRow) -> None:
-        """The row stands so from now on."""
+        """Replace row `number`, and update the phase counters and the set of waiting rows."""
         before = self.shards[number].phase
         holder = self.shards[number].holder
         self.shards[number] = row
@@ -192,7 +217,7 @@ class ActiveJob:
             self.waiting.pop(number, None)
 
     def add_copy(self, shard: int) -> None:
-        """One more copy of a shard, which waits for a node."""
+        """Append a waiting row that runs a shard once more, to verify its output."""
         self.row = replace(self.row, copies=(*self.row.copies, shard))
         self.copies[shard].append(len(self.shards))
         self.waiting[len(self.shards)] = None
@@ -201,7 +226,7 @@ class ActiveJob:
         self.watches.append(ShardWatch())
 
     def switch_sink(self, sink: NodeId) -> None:
-        """Its results go there now. Those that the last sink had are lost: they are made again."""
+        """Make `sink` the job's sink, and requeue the shards delivered to the lost one."""
         self.row = replace(self.row, sinks=(*self.row.sinks, sink))
         self.sink = sink
         self.sink_lost_at = None
@@ -214,32 +239,34 @@ class ActiveJob:
             self.settle_output(shard)
 
     def on_sent(self, packet: PacketId, number: int) -> None:
-        """An offer or announcement of a row has left."""
+        """Record which row an offer or result announcement is for, in case the packet is lost."""
         self.packets[packet] = number
         if len(self.packets) > PACKETS_MAX:
             del self.packets[next(iter(self.packets))]
 
-    # --- what is due ----------------------------------------------------------------------------
+    # --- timers ---------------------------------------------------------------------------------
 
     def expect(self, number: int, until: Instant) -> None:
-        """The holder of a row is heard of until then, or loses it."""
+        """Set the time at which the lease of row `number` expires unless its holder renews it."""
         self.watches[number].until = until
         heapq.heappush(self._ends, (until, number))
 
     def expired(self, now: Instant) -> list[int]:
-        """Rows whose offers or leases have ended, in order."""
+        """Return the sorted numbers of the rows whose leases have expired, and clear
+        their timers.
+        """
         rows = set()
         while (end := self._next_end()) is not None and end <= now:
             rows.add(heapq.heappop(self._ends)[1])
         return sorted(rows)
 
     def rows_held(self) -> list[tuple[int, ShardRow]]:
-        """Rows that a node has been offered, holds, or has finished."""
+        """Return (number, row) for every row that is offered, held or finished but undelivered."""
         return [(number, row) for number, row in enumerate(self.shards) if row.phase not in IDLE]
 
     @property
     def search_at(self) -> Instant | None:
-        """When nodes are looked for; None while no shard needs one."""
+        """Time of the next placement attempt, delayed by any claim period; None if none is due."""
         return None if self.place_at is None else max(self.place_at, self.claims_until)
 
     def next_deadline(self) -> Instant:
@@ -247,7 +274,7 @@ class ActiveJob:
         return min(at for at in times if at is not None)
 
     def _next_end(self) -> Instant | None:
-        """When the next watch ends. Entries that hold no more are dropped."""
+        """Return the earliest lease expiry, or None, after discarding outdated heap entries."""
         ends = self._ends
         while ends:
             until, number = ends[0]
@@ -259,54 +286,65 @@ class ActiveJob:
 
 @dataclass(slots=True)
 class ShardWatch:
-    """What a row waits for, and until when. Not persisted: after a restart it is placed anew."""
+    """The coordinator's timers and placement history for one shard row.
+
+    This state is not persisted. After a restart the shard is adopted or placed again.
+    """
 
     until: Instant = 0
-    """End of the offer, then of the lease, which lasts until the result is delivered."""
+    """Time at which the offer or lease expires. A lease is renewed until the result is
+    delivered.
+    """
     lease_ns: Duration = LEASE_NS
-    """How long its holder may be silent."""
+    """Lease duration: how long the node that holds the shard may go without renewing."""
     declined: dict[NodeId, Instant] = field(default_factory=dict)
-    """Nodes that did not take it, and until when there is no use in asking again."""
+    """Nodes that declined or failed the shard, each with the earliest time to retry it."""
     reasons: dict[NodeId, str] = field(default_factory=dict)
-    """What became of it at those that gave a code, for people."""
+    """Human-readable reason why each node declined, returned or failed the shard."""
     input_failures: int = 0
-    """How often it could not get the output of another shard."""
+    """Number of attempts that failed because another shard's output could not be fetched."""
     awaits_claim: bool = False
-    """It was held under an earlier leader, or before a restart: its holder may go on with it."""
+    """Whether a node may still hold the shard from before a takeover or restart, and claim it."""
     awaiting_input: bool = False
-    """Part of a pipeline: its holder waits for `InputsReady`."""
+    """Whether the shard is part of a pipeline and its holder is waiting for `InputsReady`."""
     begins_at: Instant = 0
-    """When that is expected."""
+    """Time at which a pipeline shard is expected to receive its inputs and start."""
     work_ns: Duration = 0
-    """How long it is expected to run."""
+    """Expected run time of the shard."""
     batched_at: Instant = 0
-    """When it was last offered, if that was in a bundle."""
+    """Time of the shard's latest offer if that was part of a batch, otherwise 0."""
     deliveries: int = 0
-    """How often its result was announced to the sink."""
+    """Number of times that the shard's result has been announced to the sink."""
     announced_at: Instant = 0
-    """When that was last; 0: it is to be announced."""
+    """Time at which the result was last announced to the sink; 0 if an announcement is needed."""
     announced_by: Instant = 0
-    """When that was to arrive, by the way as it was then."""
+    """Arrival time of the last result announcement, as predicted when it was sent."""
 
     def exclude(self, node: NodeId, until: Instant, outcome: str, code: str) -> None:
-        """Other nodes are asked first until then."""
+        """Avoid placing the shard on `node` before `until`, and record the reason for display."""
         self.declined[node] = until
         self.reasons[node] = f"{outcome}: {code}"
 
     def readmit(self, now: Instant) -> None:
-        """Ask nodes again that may take it by now."""
+        """Make the nodes whose exclusion has expired eligible for the shard again."""
         self.declined = {node: until for node, until in self.declined.items() if until > now}
 
     def on_announced(self, trip_ns: Duration, now: Instant) -> None:
+        """Record that the result was announced to the sink, which is `trip_ns` away."""
         self.announced_at = now
         self.announced_by = now + trip_ns
         self.deliveries += 1
 
     def is_announced(self, trip_ns: Duration, patience_ns: Duration, now: Instant) -> bool:
-        """Whether the sink may still answer the last announcement.
+        """Return whether a result announcement was sent to the sink and has not timed out yet.
 
-        One sent into a gap of the plan arrives when that ends. If it ends early, so does the wait:
-        the answer may have been given up, as the sink saw no way in time either.
+        An announcement sent during a planned gap in connectivity arrives when the gap ends. If the
+        gap ends early, the timeout shrinks too: the sink's reply may have been dropped, because the
+        sink did not see a route that would arrive in time either.
+
+        Args:
+            trip_ns: The one-way delay to the sink, as predicted now.
+            patience_ns: Time that the sink is given to reply, on top of the round trip.
         """
         if now + trip_ns + SECOND > self.announced_by:
             trip_ns = self.announced_by - self.announced_at
@@ -315,7 +353,7 @@ class ShardWatch:
 
 @dataclass(frozen=True, slots=True)
 class LogLine:
-    """Some text of one shard, as it came: not always whole lines."""
+    """A chunk of log output from one shard, as received. It may not end at a line boundary."""
 
     number: int
     at: Instant
@@ -323,20 +361,25 @@ class LogLine:
     node: NodeId
     text: str
     stdout_offset: int | None = None
+    """Byte offset of the text in standard output, or None if the text is standard error."""
 
 
 @dataclass(slots=True)
 class JobLog:
-    """The newest text that its shards wrote to standard error."""
+    """A bounded buffer of the most recent log output of a job's shards.
+
+    It holds standard error and, for a job with live output, standard output as well.
+    """
 
     lines: deque[LogLine] = field(default_factory=deque)
     chars: int = 0
     count: int = 0
-    """Lines that ever came: each has a number of its own."""
+    """Number of chunks ever added, which is also the sequence number of the next chunk."""
 
     def add(
         self, at: Instant, shard: int, node: NodeId, text: str, stdout_offset: int | None = None
     ) -> None:
+        """Append a chunk of output, and drop the oldest chunks beyond `LOG_CHARS_MAX`."""
         self.lines.append(LogLine(self.count, at, shard, node, text, stdout_offset))
         self.count += 1
         self.chars += len(text)
@@ -344,12 +387,12 @@ class JobLog:
             self.chars -= len(self.lines.popleft().text)
 
     def since(self, number: int) -> tuple[LogLine, ...]:
-        """What is kept from this number on."""
+        """Return the retained chunks whose sequence number is `number` or higher."""
         return tuple(line for line in self.lines if line.number >= number)
 
 
 def _consumers(spec: JobSpec) -> list[tuple[int, ...]]:
-    """Of each shard, those that take its output."""
+    """Return, for each shard, the shards that take its output as an input."""
     consumers: list[list[int]] = [[] for _ in spec.shards]
     for index, shard in enumerate(spec.shards):
         for producer in dict.fromkeys(shard.takes):

@@ -1,4 +1,4 @@
-"""Who runs a copy of a shard when no trusted node is left that has not run it."""
+"""Fallback placement of a verification copy when every trusted node has already run the shard."""
 
 from __future__ import annotations
 
@@ -15,13 +15,17 @@ from protocols.types import Instant, NodeId
 
 @dataclass(frozen=True, slots=True)
 class LastVoters:
-    """Chooses among nodes that placement leaves out."""
+    """Chooses a node for a tie-breaking run from the nodes that normal placement excludes."""
 
     loads: LoadTable
     constraints: PlacementConstraints
 
     def choose(self, job: ActiveJob, number: int, now: Instant) -> NodeId | None:
-        """A node that was outvoted earlier, else one that has run the shard."""
+        """Return a node to run the verification copy in row `number`, or None if there is none.
+
+        A node that is distrusted for an earlier wrong result, but has not run this shard, is
+        preferred over a node that has already run the shard.
+        """
         nodes = [n for n in self._nodes(job, number, now) if n not in job.watches[number].declined]
         if not nodes:
             return None
@@ -44,5 +48,5 @@ class LastVoters:
         if len(holders) < job.voting_rule(shard).agree:
             return fresh
         if any(run.phase is not Phase.FINISHED for run in runs):
-            return []  # those under way may agree
+            return []  # The runs in progress may still reach agreement.
         return [*fresh, *nodes_to_ask_again(runs, job.row.spec.tolerance)]

@@ -1,4 +1,4 @@
-"""How long leases last, and when their renewal is late by what the plan says of the way."""
+"""Lease durations, and lease expiry times that allow for the delays in the contact plan."""
 
 from __future__ import annotations
 
@@ -7,19 +7,31 @@ from meshd.routing.router import Router
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 LEASE_NS = 6 * SECOND
-"""Beyond the trip: how long a holder may be silent. It renews three times as often."""
+"""Lease duration for long shards: how long a holder may be silent, on top of network delay.
+
+The holder renews three times in each lease duration.
+"""
 
 SHORT_LEASE_NS = 3 * SECOND // 2
-"""The same for short work: to wait longer than the work takes costs more than renewals do."""
+"""Minimum lease duration, used for short shards.
+
+For these, frequent renewals cost less than being slow to notice that the holder has failed.
+"""
 
 
 def lease_length_ns(work_ns: Duration) -> Duration:
-    """How long the holder of such work may be silent."""
+    """Return the lease duration for a shard: three times its expected run time, within limits.
+
+    The result is between `SHORT_LEASE_NS` and `LEASE_NS`.
+    """
     return min(max(SHORT_LEASE_NS, 3 * work_ns), LEASE_NS)
 
 
 class LeaseDeadlines:
-    """Remembers those of the last instant: one message may renew a thousand leases."""
+    """Computes when leases expire, from their duration and the predicted network delay.
+
+    Results are cached for the current instant, because one message may renew a thousand leases.
+    """
 
     def __init__(self, me: NodeId, router: Router, loads: LoadTable) -> None:
         self._me = me
@@ -28,17 +40,20 @@ class LeaseDeadlines:
         self._known: tuple[Instant, dict[tuple[NodeId, Duration], Instant]] = (0, {})
 
     def lease_ns(self, usual_ns: Duration) -> Duration:
-        """The lease to ask for: up to twice as long while this computer is overloaded, so that its
-        holder still renews it in time afterwards.
+        """Return the lease duration to put in an offer, given the normal duration `usual_ns`.
+
+        It is scaled by the speed of mission time. While this machine is overloaded it is extended
+        by up to a factor of two, a limit that lets the holder still renew in time afterwards.
         """
         usual_ns *= self._router.pace
         return usual_ns + min(usual_ns, self._router.local_health.slack_ns)
 
     def renewal_due_at(self, node: NodeId, patience_ns: Duration, now: Instant) -> Instant:
-        """When a renewal is late that leaves a node so long after a message from here arrives
-        there.
+        """Return the time at which a lease granted or extended now expires without a renewal.
 
-        Where the plan has a gap then, the renewal comes after it, and is not late before.
+        That is the predicted arrival of a renewal that `node` sends `patience_ns` after a message
+        from here reaches it. If a planned gap in connectivity would hold up that renewal, the lease
+        lasts until one more `patience_ns` after the gap.
         """
         if self._known[0] != now:
             self._known = (now, {})

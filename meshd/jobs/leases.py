@@ -1,8 +1,9 @@
-"""Leases: which node holds each shard of a job, from the offer to the delivery of the result.
+"""Leases on shards, which track the holder of each from its offer to the delivery of its result.
 
-`Leases` moves shards along the legal edges of `states.MOVES`, by what holders and sinks report.
-Each offer has an epoch of its own, so that a shard has one holder and what an earlier one reports
-is refused. A shard that loses its holder waits; the coordinator places it again, it alone.
+`Leases` moves shards through the transitions in `states.MOVES`, in response to messages from
+holders and sinks. Every offer has a new epoch that acts as a fencing token, so a shard has only one
+valid holder and messages from earlier holders are rejected. A shard that loses its holder goes back
+to waiting, and the coordinator places it again without disturbing the other shards.
 """
 
 from __future__ import annotations
@@ -50,20 +51,27 @@ from protocols.job import (
 from protocols.types import SECOND, Instant, JobId, NodeId
 
 DELIVERY_NS = 20 * SECOND
-"""How long a sink may take to answer an announcement, beyond the round trip."""
+"""Time that a sink has to acknowledge a result announcement, on top of the round-trip time."""
 
 DELIVERIES_MAX = 3
+"""Number of unanswered announcements of a result to the sink after which the shard is rerun."""
 
 FAILURES_MAX = 3
-"""A shard that fails this often, on whatever nodes, fails its job."""
+"""Number of failed runs of one shard, on any nodes, after which the whole job fails."""
 
 CLAIM_WINDOW_NS = LEASE_NS // 2
-"""How long a new leader, or one that was down, waits for claims of holders; they renew more often.
+"""Time that a new or restarted leader waits for nodes to claim the shards they still hold.
+
+It is longer than the interval at which holders renew their leases.
 """
 
 
 class Leases:
-    """The leases of all jobs led here. A job that cannot be completed gets a `failure_code`."""
+    """Grants, renews and revokes the shard leases of all jobs that this node coordinates.
+
+    It never ends a job itself. If a job can no longer complete, it sets the job's `failure_code`
+    for the coordinator to act on.
+    """
 
     def __init__(
         self,
@@ -85,18 +93,23 @@ class Leases:
         self.checkpoints = Checkpoints(me, store, replicator)
         self._messenger = JobMessenger(me, "j", router.pace)
         self._redirected: tuple[Instant, NodeId, JobId] | None = None
-        """The node that was referred to another leader last, and of which job."""
+        """The (time, node, job) of the last `NotLeader` redirect, used to suppress duplicates."""
 
     # --- a new holder ---------------------------------------------------------------------------
 
     def grant(
         self, job: ActiveJob, shard: int, node: NodeId, now: Instant, lot: Lot
     ) -> list[Effect]:
-        """Offer a waiting shard to a node, under a new epoch."""
+        """Offer a waiting shard to a node under a new epoch.
+
+        Args:
+            lot: The shard's expected run time and the size of the data that it needs.
+        """
         watch = job.watches[shard]
         watch.awaits_claim = False
         watch.awaiting_input = shard in job.gangs and not stages.may_begin(job, shard)
-        watch.work_ns, watch.lease_ns = lot.work_ns, lease_length_ns(lot.work_ns)
+        watch.work_ns = lot.work_ns
+        watch.lease_ns = lease_length_ns(lot.work_ns)
         self._assign(job, shard, node, now, resumed_ns=job.shards[shard].saved_ns)
         self._loads.on_sent(node, (job.name, shard), lot.work_ns, now)
         lease_ns = self._deadlines.lease_ns(watch.lease_ns)
@@ -108,7 +121,7 @@ class Leases:
     def adopt(
         self, job: ActiveJob, claim: HolderMessage, node: NodeId, now: Instant
     ) -> list[Effect]:
-        """A node holds a waiting shard from an earlier leader: it goes on, under a new epoch."""
+        """Let a node keep a shard that it got from an earlier leader, under a new epoch."""
         shard = claim.shard
         job.watches[shard].awaiting_input = isinstance(claim, Leased) and claim.unfed
         self._assign(job, shard, node, now)
@@ -124,7 +137,10 @@ class Leases:
         self._extend(job, shard, now)
 
     def _extend(self, job: ActiveJob, shard: int, now: Instant) -> None:
-        """The holder was heard, or is about to be. A finished one keeps what others may need."""
+        """Restart the expiry timer of a shard's lease.
+
+        A finished shard always gets the longest lease, because others may need its output.
+        """
         row = job.shards[shard]
         assert row.holder is not None
         lease_ns = LEASE_NS if row.phase is Phase.FINISHED else job.watches[shard].lease_ns
@@ -133,7 +149,7 @@ class Leases:
     def _send_lease(
         self, job: ActiveJob, lease: Offer | Adopt, now: Instant, haul_bytes: int = 0
     ) -> list[Effect]:
-        """The epoch is on disk before its holder hears of it."""
+        """Persist a shard's new epoch, then send the offer or adoption to its holder."""
         holder = job.shards[lease.shard].holder
         assert holder is not None
         sent = self._messenger.send(holder, lease, now, haul_bytes or None)
@@ -143,21 +159,19 @@ class Leases:
         return [self._store.keep_shard(job, lease.shard), sent, report]
 
     def await_claims(self, job: ActiveJob, now: Instant) -> None:
-        """Another node led the job, or this one before a restart: holders may claim its shards
-        before these are placed anew.
-        """
+        """Delay placement after a takeover or restart, so that nodes can claim running shards."""
         job.place_at = now
         for shard in job.waiting:
             if job.shards[shard].epoch:
                 job.watches[shard].awaits_claim = True
                 job.claims_until = now + CLAIM_WINDOW_NS * self._router.pace
 
-    # --- what holders and sinks report ----------------------------------------------------------
+    # --- messages from holders and sinks --------------------------------------------------------
 
     def on_message(
         self, job: ActiveJob, source: NodeId, message: ShardMessage, now: Instant
     ) -> list[Effect]:
-        """A message of the present epoch, from the node that may send it."""
+        """Apply a message about a shard. The caller has already checked its epoch and sender."""
         shard = message.shard
         phase = job.shards[message.shard].phase
         job.watches[shard].awaits_claim &= not isinstance(message, Accept | Finished)
@@ -188,7 +202,7 @@ class Leases:
                 assert_never(message)
 
     def on_accept(self, job: ActiveJob, shard: int, node: NodeId, now: Instant) -> list[Effect]:
-        """The holder has accepted the offer, or renews it because that message was lost."""
+        """Mark an offered shard as held, on an `Accept` or on a renewal that implies one."""
         if job.shards[shard].phase is not Phase.OFFERED:
             return []
         job.put(shard, job.shards[shard].to(Phase.HELD))
@@ -197,7 +211,7 @@ class Leases:
         return [held, *self.start_gang(job, job.gangs.get(shard, ()), now)]
 
     def on_renewal(self, job: ActiveJob, lease: Leased, now: Instant) -> list[Effect]:
-        """The holder still has the shard. If it missed that its inputs exist, tell it again."""
+        """Extend a held shard's lease, and resend `InputsReady` if its holder has missed it."""
         shard = lease.shard
         if job.shards[shard].phase is not Phase.HELD:
             return []
@@ -208,20 +222,22 @@ class Leases:
     def on_packet_lost(
         self, job: ActiveJob, shard: int, lost: PayloadLost, now: Instant
     ) -> list[Effect]:
-        """An offer that cannot arrive goes to another node; an announcement is repeated soon."""
+        """Reclaim a shard whose offer was undeliverable, or retry a lost result announcement."""
         row = job.shards[shard]
         watch = job.watches[shard]
         if row.phase is Phase.OFFERED and row.holder == lost.destination:
             if lost.code == "payload-too-large":
                 job.failure_code = "shard-too-large"
                 return []
-            if lost.node != self._me:  # a refusal of this very node says nothing of the candidate
+            if lost.node != self._me:  # A local send failure says nothing about the destination.
                 self._loads.suspend(lost.destination, now)
-            if not watch.awaits_claim:  # a node that was to be adopted will claim the shard again
+            if (
+                not watch.awaits_claim
+            ):  # If an `Adopt` was lost, the node will claim the shard again.
                 watch.declined[lost.destination] = now
             return self.reclaim(job, shard, lost.code, now)
         if row.phase is Phase.FINISHED and job.sink == lost.destination:
-            # The result is safe with its holder, and announced again with its next renewal.
+            # The holder still has the result. Its next renewal triggers another announcement.
             watch.announced_at = 0
             watch.deliveries = max(0, watch.deliveries - 1)
         return []
@@ -229,29 +245,30 @@ class Leases:
     def refuse(
         self, job: ActiveJob | None, node: NodeId, claim: HolderMessage, code: str, now: Instant
     ) -> list[Effect]:
-        """A node holds a lease that does not count here.
+        """Respond to a node that reports on a lease that is not valid here.
 
-        If it is of an earlier leader, and the shard still waits, the node goes on with it. If
-        another node leads the job, it gets the names of those that may. Else it may stop.
+        If the lease is from an earlier leader and the shard is still unassigned, the shard is
+        adopted. If another node leads the job, the sender is redirected to the job's guardians with
+        `NotLeader`. Otherwise it gets a `Release` with `code`, which tells it to stop.
         """
         if job is None and self._replicator and self._replicator.knows_ended(claim.job):
             code = "job-ended"
         elif job is None and (leaders := self._leaders(claim.job)):
             if self._redirected == (now, node, claim.job):
-                return []  # one message for all leases of a job
+                return []  # One redirect covers all of the node's leases for this job.
             self._redirected = (now, node, claim.job)
             return [self._messenger.send(node, NotLeader(claim.job, leaders), now)]
         elif job is not None and code in ("stale-epoch", "not-the-holder"):
             row = job.shards[claim.shard]
             shard = claim.shard
             if claim.epoch >> TERM_BITS > row.epoch >> TERM_BITS:
-                return []  # of a later leader: this node leads no more, and does not know it yet
+                return []  # The lease is from a later term, so this node has been deposed.
             if row.phase is Phase.OFFERED and row.holder == node and claim.epoch < row.epoch:
-                return []  # sent before the node heard of the next epoch
+                return []  # The node sent this before it learned of the new epoch.
             is_orphan = row.phase is Phase.WAITING and job.watches[shard].awaits_claim
             if is_orphan and node not in stages.refused(job, shard):
-                is_barred = self._constraints.permanent_reasons(job.row.spec, (node,))
-                return [] if is_barred else self.adopt(job, claim, node, now)
+                is_excluded = self._constraints.permanent_reasons(job.row.spec, (node,))
+                return [] if is_excluded else self.adopt(job, claim, node, now)
         return self._messenger.answer(node, Release(claim.job, claim.shard, claim.epoch, code), now)
 
     def _leaders(self, job: JobId) -> Members:
@@ -260,14 +277,14 @@ class Leases:
     # --- a holder loses its shard ---------------------------------------------------------------
 
     def expire(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
-        """The holder was silent for longer than its lease lasts."""
+        """Reclaim a shard whose lease has expired, and avoid its holder until its next beacon."""
         holder = job.shards[shard].holder
         if holder is not None:
             self._loads.suspend(holder, now)
         return self.reclaim(job, shard, "lease-expired", now)
 
     def reclaim(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
-        """The shard waits for another node."""
+        """Revoke a shard's lease for the reason `code`, and queue the shard for placement."""
         row = job.shards[shard]
         watch = job.watches[shard]
         effects = self.release(job, shard, code, now)
@@ -278,13 +295,13 @@ class Leases:
         watch.announced_at = 0
         watch.awaiting_input = False
         if row.phase is Phase.FINISHED and row.holder is not None:
-            watch.declined[row.holder] = now  # its result was of no use: another is tried first
+            watch.declined[row.holder] = now  # Its result was unusable, so try another node first.
         if job.place_at is None:
             job.place_at = now
         return [*effects, ReportJob(job.name, "replaced", shard, row.holder, code)]
 
     def release(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
-        """Tell the holder that its lease has ended."""
+        """Send a `Release` that tells a shard's holder, if any, that its lease has ended."""
         row = job.shards[shard]
         if row.holder is None:
             return []
@@ -294,8 +311,9 @@ class Leases:
     # --- pipelines ------------------------------------------------------------------------------
 
     def start_gang(self, job: ActiveJob, gang: tuple[int, ...], now: Instant) -> list[Effect]:
-        """Start the parts of a pipeline that can begin, and tell the others if that is early or
-        late.
+        """Start the shards of a pipeline that are ready to run.
+
+        The holders of later shards are notified if their expected start time has changed.
         """
         effects: list[Effect] = []
         for shard in gang:
@@ -309,14 +327,14 @@ class Leases:
         return effects
 
     def release_gang(self, job: ActiveJob, gang: tuple[int, ...], now: Instant) -> list[Effect]:
-        """There is no node for one part of a pipeline: unless it has begun, all are released."""
+        """Release all nodes of a pipeline that could not be fully placed, unless it has started."""
         if stages.has_gang_begun(job, gang):
             return []
         placed = [i for i in gang if job.shards[i].phase in (Phase.OFFERED, Phase.HELD)]
         return [e for i in placed for e in self.reclaim(job, i, "no-candidates", now)]
 
     def _feed(self, job: ActiveJob, shard: int, now: Instant) -> Effect:
-        """Tell the holder of a part of a pipeline its inputs, or when these are expected."""
+        """Send `InputsReady` to a pipeline shard's holder, with its inputs or the expected wait."""
         row = job.shards[shard]
         waits = job.watches[shard].awaiting_input
         assert row.holder is not None
@@ -330,7 +348,7 @@ class Leases:
     def _on_finished(self, job: ActiveJob, finished: Finished, now: Instant) -> list[Effect]:
         number = finished.shard
         row = job.shards[finished.shard]
-        if row.phase is Phase.FINISHED:  # repeated: it renews the lease
+        if row.phase is Phase.FINISHED:  # A retransmitted report acts as a lease renewal.
             return self.announce_result(job, number, now)
         if row.phase not in (Phase.OFFERED, Phase.HELD):
             return []
@@ -351,9 +369,11 @@ class Leases:
         return [report, *self._compare(job, number, now)]
 
     def _compare(self, job: ActiveJob, number: int, now: Instant) -> list[Effect]:
-        """Compare the outputs of a shard's copies: one counts, or one more copy runs.
+        """Vote on a shard's outputs after row `number` has finished, and act on the outcome.
 
-        A node with another output was hit by radiation, or lies, and is trusted less.
+        If enough nodes agree, the output is announced to the sink or passed to the shards that
+        consume it. Otherwise another copy may be scheduled. A node that disagrees with the accepted
+        output has suffered a bit flip or is dishonest, and loses reputation.
         """
         shard = job.shard_of(number)
         job.settle_output(shard)
@@ -366,7 +386,7 @@ class Leases:
         result = job.shards[producer]
         tolerance = job.row.spec.tolerance
         runs = [job.shards[other] for other in job.copies[shard]]
-        judged = verification.voices_for(result, runs, tolerance)
+        judged = verification.agreeing_nodes(result, runs, tolerance)
         for other in job.copies[shard]:
             row = job.shards[other]
             if row.phase is not Phase.FINISHED:
@@ -378,14 +398,17 @@ class Leases:
                     self._loads.penalize(row.holder, now)
                 effects += self.reclaim(job, other, "outvoted", now)
         if job.consumers[shard]:
-            job.place_at = now  # shards that take the output may start
+            job.place_at = now  # The shards that consume this output may be ready now.
             rows = [i for i in job.copies[shard] if job.shards[i].phase is Phase.FINISHED]
             started = self.start_gang(job, job.gangs.get(shard, ()), now)
             return [*(self._store.keep_shard(job, i) for i in rows), *effects, *started]
         return effects
 
     def _add_copy(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
-        """When all copies have ended and do not agree, another may settle it."""
+        """Schedule a tie-breaking copy of a shard if all copies have finished without agreeing.
+
+        If the limit on copies has been reached, the job fails with "no-agreement" instead.
+        """
         copies = job.copies[shard]
         if any(job.shards[number].phase is not Phase.FINISHED for number in copies):
             return []
@@ -402,10 +425,12 @@ class Leases:
         shard = finished.shard
         code = finished.code
         row = job.shards[finished.shard]
-        if row.holder is not None:  # it may be the machine: another is tried first
+        if row.holder is not None:  # The node may be at fault, so try another one first.
             job.watches[shard].exclude(row.holder, now, "failed it", code)
-            job.watches[shard].declined |= dict.fromkeys(self._as_old_as(row.holder), now)
-        # A run that came no further than its checkpoint may have failed by that very state.
+            job.watches[shard].declined |= dict.fromkeys(
+                self._legacy_nodes_to_avoid(row.holder), now
+            )
+        # If the run saved no newer checkpoint, the one it resumed from may have caused the failure.
         is_stuck = row.saved_ns == row.resumed_ns
         dropped = self.checkpoints.drop(job, shard) if is_stuck else []
         if code in stages.INPUT_ERRORS and job.spec_of(shard).takes:
@@ -418,8 +443,12 @@ class Leases:
         job.failure_code = code
         return [self._store.keep_shard(job, shard), *dropped]
 
-    def _as_old_as(self, holder: NodeId) -> list[NodeId]:
-        """A shard that fails under release 0.1.0 may need more: later nodes are asked first."""
+    def _legacy_nodes_to_avoid(self, holder: NodeId) -> list[NodeId]:
+        """Return all nodes on release 0.1.0, if `holder` is one and newer nodes exist.
+
+        A shard that failed on that release may need newer worker features, so its retry should go
+        to a newer node first.
+        """
         members = self._router.members
         if holder not in members or WORKERS_2 in members[holder].presence.features:
             return []
@@ -431,7 +460,10 @@ class Leases:
     def _on_missing_input(
         self, job: ActiveJob, number: int, code: str, now: Instant
     ) -> list[Effect]:
-        """A holder could not fetch its inputs. Another tries; after three they are made again."""
+        """Reassign a shard whose holder could not fetch the outputs of earlier shards.
+
+        After `FAILURES_MAX` such failures, the earlier shards are run again too.
+        """
         effects: list[Effect] = []
         watch = job.watches[number]
         watch.input_failures += 1
@@ -444,12 +476,16 @@ class Leases:
         return [*effects, *self.reclaim(job, number, code, now)]
 
     def announce_result(self, job: ActiveJob, number: int, now: Instant) -> list[Effect]:
-        """The holder still has an output."""
+        """Extend a finished shard's lease, and announce its result to the sink if that is due."""
         self._extend(job, number, now)
         return self._announce(job, number, now)
 
     def _announce(self, job: ActiveJob, number: int, now: Instant) -> list[Effect]:
-        """If this is the row whose output counts, tell the sink, again if that was long ago."""
+        """Send `ResultReady` to the sink if this row holds an accepted final result.
+
+        An announcement is repeated only after it has timed out. After `DELIVERIES_MAX` attempts,
+        the shard is reclaimed and run again.
+        """
         row = job.shards[number]
         watch = job.watches[number]
         shard = job.shard_of(number)
@@ -478,7 +514,9 @@ class Leases:
         return [sent]
 
     def deliver(self, job: ActiveJob, shard: int, result: ShardRow, now: Instant) -> list[Effect]:
-        """The result of a shard is at its sink: holders of the shard are released."""
+        """Mark a shard as delivered to the sink, and release the leases that are no
+        longer needed.
+        """
         if job.shards[shard].phase is Phase.DELIVERED:
             return []
         rows = stages.releasable_rows(job, shard)
@@ -488,7 +526,7 @@ class Leases:
             effects += self.release(job, number, "delivered", now)
             effects += self.checkpoints.drop(job, number)
             job.put(number, job.shards[number].to(Phase.DELIVERED))
-        # The sink may hold the result of an earlier epoch: the first that arrived is the result.
+        # The sink keeps the first result that it receives, which may be from an earlier epoch.
         own = job.shards[shard]
         job.put(shard, replace(own, output=result.output, byte_hops=result.byte_hops))
         persisted = [self._store.keep_shard(job, number) for number in rows]

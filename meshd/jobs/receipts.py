@@ -1,4 +1,4 @@
-"""Signs receipts for the work done here, and checks those of other nodes."""
+"""Signing and verification of work receipts, which state what a shard's result cost to compute."""
 
 from __future__ import annotations
 
@@ -23,8 +23,11 @@ from protocols.types import Cid, Instant, JobId, NodeId
 
 
 class ReceiptSigner:
-    """Has the key of this node, and counts what blobs took to come here (`take_byte_hops`, which
-    gives each number once).
+    """Signs receipts for the shards that this node runs, and verifies those of other nodes.
+
+    Args:
+        take_byte_hops: Returns the network cost of fetching a blob, in bytes multiplied by links
+            crossed, and resets it so that each transfer is charged only once.
     """
 
     def __init__(
@@ -43,7 +46,14 @@ class ReceiptSigner:
         byte_hops: int,
         now: Instant,
     ) -> WorkReceipt | None:
-        """What a result has cost; None where a shard has failed."""
+        """Build the unsigned receipt for a finished shard, or return None if the shard failed.
+
+        Args:
+            lease: The shard's (job, shard, epoch).
+            usage: The energy that the run consumed, or None if it is not known.
+            byte_hops: The cost of fetching the shard's inputs, in bytes multiplied by links
+                crossed.
+        """
         if finished.code != "ok" or finished.output is None:
             return None
         output = (finished.output, finished.output_bytes, byte_hops)
@@ -51,17 +61,22 @@ class ReceiptSigner:
         return replace(receipt, accelerator=finished.accelerator or None)
 
     def sign(self, receipts: list[WorkReceipt]) -> list[SignedReceipt]:
+        """Sign a batch of receipts with one signature, so that each can be verified on its own."""
         return sign_batch(receipts, self._signer)
 
     def renewed(self, finished: Finished) -> Finished:
-        """A result whose epoch has changed, with a receipt for that."""
+        """Return the report with its receipt signed again for the new epoch after an adoption."""
         if finished.receipt is None:
             return finished
         receipt = replace(read_receipt(finished.receipt), epoch=finished.epoch, proof=None)
         return replace(finished, receipt=sign_receipt(receipt, self._signer))
 
     def refusal(self, source: NodeId, finished: Finished) -> str:
-        """Why a result does not count: it needs a receipt of its holder for this very lease."""
+        """Return the error code if a result lacks a valid receipt, or "" if it is acceptable.
+
+        The receipt must be signed by `source` and match the job, shard, epoch and output. A report
+        of a failure needs no receipt.
+        """
         if finished.code != "ok":
             return ""
         if finished.receipt is None:

@@ -1,6 +1,7 @@
-"""A job as the rows that Raft replicates: each is written once, and never changed.
+"""Conversion between a job and the write-once rows that Raft replicates for it.
 
-The leader makes these of its `ActiveJob`; another node that comes to lead makes that of them.
+The leader encodes its `ActiveJob` as rows. Followers validate the rows before they store them, and
+a newly elected leader rebuilds the job from them.
 """
 
 from __future__ import annotations
@@ -32,22 +33,27 @@ from protocols.guard import Term
 from protocols.types import JobId, NodeId
 
 JOB_KEY = "job/"
-"""The job as it was accepted, in as many rows as it needs."""
+"""Key prefix of the numbered rows that hold the job as submitted, split into pieces by size."""
 
 SHARD_KEY = "shard/"
-"""A result that counts, by the number of its shard."""
+"""Key prefix of the row that records a delivered result. The shard number follows it."""
 
 SINK_KEY = "sink/"
-"""Another sink, numbered from 1: the one before it was lost for good. Results count at the last."""
+"""Key prefix of the rows, numbered from 1, that each name the replacement for a lost sink.
+
+Only the results that were delivered to the latest sink are valid.
+"""
 
 TERM_BITS = 20
-"""An epoch of a lease has its leader's term above these bits, so that leases of a later leader are
-later ones. The first leader's are 1, 2, 3...
+"""Number of low bits of a lease epoch that count offers. The higher bits hold the Raft term.
+
+Every lease from a later leader therefore has a higher epoch. The term is stored minus one, so the
+first leader's epochs are 1, 2, 3 and so on.
 """
 
 
 class JobEnd(msgspec.Struct, frozen=True, array_like=True):
-    """How a job ended, and when."""
+    """The replicated record of a job's final status, error code and end time."""
 
     status: JobStatus
     code: str
@@ -60,7 +66,7 @@ job_ends: msgspec.msgpack.Decoder[JobEnd] = msgspec.msgpack.Decoder(JobEnd)
 
 
 def job_to_rows(job: ActiveJob) -> dict[str, bytes]:
-    """The job, and the results that count."""
+    """Encode a job and its delivered results as the rows to replicate."""
     data = msgspec.msgpack.encode(job.row)
     pieces = range(0, len(data), ROW_BYTES_MAX)
     rows = {f"{JOB_KEY}{at // ROW_BYTES_MAX}": data[at : at + ROW_BYTES_MAX] for at in pieces}
@@ -69,36 +75,46 @@ def job_to_rows(job: ActiveJob) -> dict[str, bytes]:
 
 
 def result_rows(job: ActiveJob, shards: Mapping[int, ShardRow]) -> dict[str, bytes]:
-    """These results, at the job's present sink."""
+    """Encode delivered shards as replicated rows, keyed by the job's current sink."""
     sink = len(job.row.sinks)
     return {_result_key(sink, i): msgspec.msgpack.encode(row) for i, row in shards.items()}
 
 
 def sink_row(job: ActiveJob, sink: NodeId) -> dict[str, bytes]:
-    """The row by which the results of a job go to another sink."""
+    """Return the replicated row that makes `sink` the job's next sink."""
     return {f"{SINK_KEY}{len(job.row.sinks) + 1}": sink.encode()}
 
 
 def end_row(row: JobRow) -> dict[str, bytes]:
+    """Return the replicated row that records how and when a job ended."""
     return {END_KEY: msgspec.msgpack.encode(JobEnd(row.status, row.code, row.ended_at))}
 
 
 # --- checked before they are stored ---------------------------------------------------------------
 
 _RESULT = re.compile(rf"(?:[1-9][0-9]*/)?{SHARD_KEY}(0|[1-9][0-9]*)")
+"""Pattern of a result row's key: an optional sink number, the prefix and the shard number."""
+
 _SINK = re.compile(rf"{SINK_KEY}[1-9][0-9]*")
+"""Pattern of the key of a row that names a replacement sink."""
 
 
 class RecordCheck:
-    """Reads the rows of one job before they are stored. Keys of later releases pass unread."""
+    """Validates the replicated rows of one job before a follower stores them.
+
+    Rows with unknown keys are accepted unchecked, because later releases may add such rows.
+    """
 
     def __init__(self) -> None:
         self._pieces: list[bytes] = []
         self._runs = 0
-        """The shards and copies of the job in `_pieces`, which is too large to read each time."""
+        """Number of shards and copies in the job, cached because decoding the job is expensive."""
 
     def faults(self, held: Mapping[str, bytes], new: Mapping[str, bytes]) -> dict[str, str]:
-        """By key, why new rows cannot join those held; `JOB_KEY` alone if it is the job itself."""
+        """Validate `new` rows against those already `held`, and return the errors by row key.
+
+        If the job definition itself is invalid, the only entry has the key `JOB_KEY`.
+        """
         try:
             self._read_job(held, new)
         except UNREADABLE as error:
@@ -143,13 +159,17 @@ class RecordCheck:
 
 
 def job_row_from(rows: Mapping[str, bytes]) -> JobRow:
+    """Rebuild a `JobRow` from replicated rows, including changes of sink and the job's end."""
     count = sum(key.startswith(JOB_KEY) for key in rows)
     row = job_rows.decode(b"".join(rows[f"{JOB_KEY}{piece}"] for piece in range(count)))
     return end_of(replace(row, sinks=(*row.sinks, *sinks_of(rows).values())), rows)
 
 
 def shards_of(rows: Mapping[str, bytes], row: JobRow, term: Term) -> list[ShardRow]:
-    """The shards as a leader of this term finds them: delivered, or waiting for a new lease."""
+    """Return the shard rows with which the leader of `term` starts after a takeover.
+
+    A shard is either delivered or waiting. Waiting shards start from the term's base epoch.
+    """
     waiting = ShardRow(epoch=(max(term, 1) - 1) << TERM_BITS)
     count = len(row.spec.shards) + len(row.copies)
     results = results_of(rows, row)
@@ -157,7 +177,7 @@ def shards_of(rows: Mapping[str, bytes], row: JobRow, term: Term) -> list[ShardR
 
 
 def results_of(rows: Mapping[str, bytes], row: JobRow) -> dict[int, ShardRow]:
-    """Results that count, by shard: those at the last sink of the job."""
+    """Return the rows of the results delivered to the job's current sink, by shard."""
     prefix = _result_key(len(row.sinks), "")
     return {
         int(key[len(prefix) :]): shard_rows.decode(value)
@@ -167,18 +187,18 @@ def results_of(rows: Mapping[str, bytes], row: JobRow) -> dict[int, ShardRow]:
 
 
 def results_in(keys: Iterable[str]) -> list[int]:
-    """The shards that have a result among these rows, at whatever sink."""
+    """Return the shard numbers of all result rows among `keys`, regardless of their sink."""
     return [int(key.rpartition("/")[2]) for key in keys if SHARD_KEY in key]
 
 
 def sinks_of(rows: Mapping[str, bytes]) -> dict[int, NodeId]:
-    """Other sinks than the first, by number, in their order."""
+    """Return the job's replacement sinks by their number, in ascending order."""
     numbers = [int(key[len(SINK_KEY) :]) for key in rows if key.startswith(SINK_KEY)]
     return {number: NodeId(rows[f"{SINK_KEY}{number}"].decode()) for number in sorted(numbers)}
 
 
 def end_of(row: JobRow, rows: Mapping[str, bytes]) -> JobRow:
-    """The job as it was, with its end if it has one."""
+    """Return `row` with the final status recorded in `rows`, or unchanged if there is none."""
     if END_KEY not in rows:
         return row
     end = job_ends.decode(rows[END_KEY])
@@ -186,11 +206,11 @@ def end_of(row: JobRow, rows: Mapping[str, bytes]) -> JobRow:
 
 
 def view_of(name: JobId, rows: Mapping[str, bytes]) -> JobView:
-    """The job as any node with its record knows it."""
+    """Build a status snapshot of a job from its replicated rows, as any guardian can."""
     row = job_row_from(rows)
     return ActiveJob.of(name, row, row.home or NodeId(""), shards_of(rows, row, 1)).view()
 
 
 def _result_key(sink: int, shard: int | str) -> str:
-    """Of a result at a sink: the first (0), or the number of another."""
+    """Return the key of a result row. `sink` is 0 for the original sink, else its number."""
     return f"{SHARD_KEY}{shard}" if not sink else f"{sink}/{SHARD_KEY}{shard}"

@@ -1,10 +1,11 @@
-"""Keeps the record of each job on several nodes, so that the job outlives the one that leads it.
+"""Replication of job records with Raft, so that a job survives the loss of its coordinator.
 
-Each replicated job has a Raft group of its own. `JobReplicator` runs this node's member of every
-group: it finds other members for the jobs accepted here, and is one for jobs of other nodes.
-`ReplicatedJob` is one of them: a `RaftNode`, and the blobs that the next leader needs.
+Each replicated job has its own Raft group, whose members are called the job's guardians.
+`JobReplicator` runs this node's member of every group: it recruits guardians for the jobs submitted
+here, and acts as a guardian for the jobs of other nodes. A `ReplicatedJob` is one such member, and
+consists of a `RaftNode` and the blobs that a new leader would need.
 
-The coordinator must know who leads and which rows count. It takes that as `ReplicationEvent`s.
+The coordinator learns of leadership changes and committed rows by polling for `ReplicationEvent`s.
 """
 
 from __future__ import annotations
@@ -64,48 +65,61 @@ from protocols.priority import Priority
 from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, JobId, NodeId
 
 GUARD_PORT = "guard"
+"""The mesh port on which the guardians of jobs exchange Raft messages."""
+
 GUARD_ROW = "guard/"
+"""Prefix of the storage keys of replicated rows. The job id and the row's key follow it."""
 
 REPLICAS = 3
-"""Of a job that does not say how many, where there are so many nodes."""
+"""Default number of guardians (Raft members) of a job, provided that there are enough nodes."""
 
 REPLICATED_JOBS_MAX = 4_096
-"""Ended ones included; the oldest of those are forgotten first."""
+"""Maximum number of job records that a node replicates, including those of ended jobs.
+
+At the limit, the oldest ended job is evicted first.
+"""
 
 ACCEPT_NS = LOOK_NS + 2 * SECOND
-"""How long a job waits for its replicas, one more search included; then it is accepted with those
-there are.
+"""Maximum time that a new job waits for its guardians before it is reported as accepted anyway.
+
+It is long enough for a second search for members.
 """
 
 ALONE_NS = 10 * SECOND
-"""Between two searches of a node that knows no other."""
+"""Interval between attempts to replicate a job for which too few other nodes were available."""
 
 LAPSE_NS = 2 * MINUTE
-"""How long after its deadline a job without a known end is given up."""
+"""Time after a job's deadline at which it is abandoned if no end has been committed."""
 
 QUORUM_LOST = "quorum-lost"
-"""The code of such a job."""
+"""The error code of a job that was abandoned because no quorum could commit its end."""
 
 MESSAGE_LIFETIME_NS = 30 * SECOND
+"""Time after which the mesh drops a Raft message that it has not been able to deliver."""
 
 FETCHES_MAX = 256
-"""Blobs of one job that are fetched at a time; the next when all of these have come."""
+"""Maximum number of a job's blobs that a guardian fetches at once.
+
+The next group is requested when all fetches of the current group have ended.
+"""
 
 FETCH_NS = 60 * SECOND
+"""Timeout for a guardian's fetch of a job's blob or checkpoint from the leader."""
+
 FETCH_AGAIN_NS = 5 * SECOND
-"""After a blob could not be had."""
+"""Delay before a guardian retries a failed fetch of one of a job's blobs."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicationReady:
-    """The job has its replicas: it may be reported as accepted."""
+    """Event: a new job's guardians have it, or the wait is over, so it can be reported accepted."""
 
     job: JobId
 
 
 @dataclass(frozen=True, slots=True)
 class RowsCommitted:
-    """These rows count from now on."""
+    """Event: a quorum has stored these rows of a job, so the coordinator may act on them."""
 
     job: JobId
     rows: dict[str, bytes]
@@ -113,25 +127,25 @@ class RowsCommitted:
 
 @dataclass(frozen=True, slots=True)
 class BecameLeader:
-    """This node leads the job now, which stands as these rows say."""
+    """Event: this node now leads a job's Raft group, and must resume the job from `rows`."""
 
     job: JobId
     rows: dict[str, bytes]
     term: Term
     checkpoints: tuple[CheckpointAvailable, ...] = ()
-    """Those that are here whole."""
+    """The shard checkpoints that this node had completely fetched as a follower."""
 
 
 @dataclass(frozen=True, slots=True)
 class LostLeadership:
-    """Another node leads the job now."""
+    """Event: this node no longer leads a job's Raft group, and must stop coordinating the job."""
 
     job: JobId
 
 
 @dataclass(frozen=True, slots=True)
 class QuorumLost:
-    """The job's time is up, and no majority could be asked how it ended."""
+    """Event: a job is long past its deadline, and no quorum was available to commit its end."""
 
     job: JobId
 
@@ -142,7 +156,7 @@ ReplicationEvent: TypeAlias = (
 
 
 class JobReplicator:
-    """This node's replicas of jobs, its own and those of other nodes."""
+    """Runs this node's Raft member for every job that it replicates, as leader or follower."""
 
     def __init__(self, me: NodeId, router: Router, loads: LoadTable) -> None:
         self._me = me
@@ -151,36 +165,39 @@ class JobReplicator:
         self._ids = PacketIds(me, "g")
         self.replicas: dict[JobId, ReplicatedJob] = {}
         self.live: dict[JobId, ReplicatedJob] = {}
-        """Those that have not ended."""
+        """The replicas that still need timers. Lapsed and fully ended jobs are removed from it."""
         self._alone: dict[JobId, tuple[ActiveJob, Instant]] = {}
-        """Jobs for which there was no other node, and when one is looked for again."""
+        """Jobs that had too few candidate guardians, each with the time of the next attempt."""
         self._events: list[ReplicationEvent] = []
         self._answers_until: dict[NodeId, Instant] = {}
-        """Followers that have answered, and for how long they are expected to again."""
+        """The time until which each follower is presumed alive, based on its latest reply."""
 
-    # --- what is known --------------------------------------------------------------------------
+    # --- queries --------------------------------------------------------------------------------
 
     def take_events(self) -> list[ReplicationEvent]:
-        """What has happened since the last call."""
+        """Return and clear the replication events that occurred since the last call."""
         events = self._events
         self._events = []
         return events
 
     def is_replicated(self, job: JobId) -> bool:
-        """Whether a majority decides what becomes of this job."""
+        """Return whether this job has a Raft group here, so that its changes need a quorum."""
         return job in self.replicas
 
     def knows_ended(self, job: JobId) -> bool:
+        """Return whether this node's replica shows that the end of the job is committed."""
         return job in self.replicas and self.replicas[job].raft.is_job_ended
 
     def is_switching_sink(self, job: ActiveJob) -> bool:
-        """Whether a sink later than those the job knows is committed, or about to be."""
+        """Return whether a change of sink is proposed or committed, but not yet applied
+        to `job`.
+        """
         replica = self.replicas.get(job.name)
         sinks = sinks_of(replica.raft.pending_rows) if replica else ()
         return any(number > len(job.row.sinks) for number in sinks)
 
     def members_of(self, job: JobId) -> tuple[NodeId, ...]:
-        """The members of a job's group as far as this node knows: the leader first."""
+        """Return the members of a job's Raft group as far as this node knows, leader first."""
         replica = self.replicas.get(job)
         if replica is None:
             return ()
@@ -188,8 +205,9 @@ class JobReplicator:
         return tuple(sorted(state.members, key=lambda node: (node != state.voice, node)))
 
     def possible_leaders(self, job: JobId) -> Members:
-        """Members and learners, which holders of the job's shards may turn to; () if it has ended
-        or is not replicated.
+        """Return the members and learners that a shard's holder may contact to find the leader.
+
+        The result is empty if the job has ended or is not replicated here.
         """
         replica = self.replicas.get(job)
         if replica is None or not replica.raft.rows or replica.raft.is_job_ended:
@@ -197,7 +215,7 @@ class JobReplicator:
         return (self._me, *replica.raft.others)[:GUARDIANS_MAX]
 
     def view(self) -> tuple[JobView, ...]:
-        """Jobs whose record is here."""
+        """Return a snapshot of every job of which this node has a replica."""
         return tuple(self._view(name) for name in self.names())
 
     def names(self) -> list[JobId]:
@@ -214,20 +232,26 @@ class JobReplicator:
         row = msgspec.structs.replace(view.row, status=JobStatus.UNKNOWN, code=QUORUM_LOST)
         return replace(view, row=row)
 
-    # --- what the coordinator asks for ----------------------------------------------------------
+    # --- commands from the coordinator ----------------------------------------------------------
 
     def replicate(
         self, job: ActiveJob, now: Instant, *, accepted: bool = False, at_once: bool = False
     ) -> list[Effect]:
-        """Have other nodes keep this job too, now or once there are any: `is_replicated` tells.
+        """Create a Raft group for a job, or schedule a retry if there are too few nodes.
 
-        `at_once`: nodes that have just answered for another job are members from the first state.
-        Others begin as learners, since two silent members would stop the job.
+        Call `is_replicated` afterwards to find out whether a group was created.
+
+        Args:
+            accepted: The job has already been reported as accepted, so no `ReplicationReady` event
+                is needed.
+            at_once: Make the chosen nodes voting members from the start, if they all replied
+                recently for another job. Otherwise they begin as learners, because two unresponsive
+                members would block the job.
         """
         wanted = job.row.spec.guardians or REPLICAS
         features = features_of(job.row.spec)
         others = self._candidates(features, (), job.deadline, now)
-        # An even number of members survives no more losses than one less.
+        # Use an odd size: a group of 2n members tolerates no more failures than one of 2n - 1.
         wanted = min(wanted, len(others) + 1 - len(others) % 2)
         if wanted == 1:
             if job.row.spec.guardians != 1:
@@ -252,20 +276,21 @@ class JobReplicator:
         return [*effects, *self._after(job.name, replica, output, now)]
 
     def propose(self, job: JobId, rows: dict[str, bytes], now: Instant) -> list[Effect]:
-        """Have these rows committed: `RowsCommitted` tells when they are."""
+        """Propose rows to a job's Raft group. A `RowsCommitted` event follows once they commit."""
         replica = self.replicas[job]
         return self._after(job, replica, replica.raft.propose(rows, now), now)
 
     def replicate_checkpoint(self, checkpoint: CheckpointAvailable, now: Instant) -> list[Effect]:
-        """A shard of a job led here has a new checkpoint: possible leaders fetch it too."""
+        """Tell a job's other guardians to fetch a shard's new checkpoint from this leader."""
         replica = self.replicas.get(checkpoint.job)
         return (
             [self._send(node, checkpoint, now) for node in replica.raft.others] if replica else []
         )
 
-    # --- what happens ---------------------------------------------------------------------------
+    # --- events and timers ----------------------------------------------------------------------
 
     def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
+        """Rebuild the Raft members of all replicated jobs from the stored rows after a restart."""
         by_job: dict[JobId, dict[str, bytes]] = {}
         for key, value in rows:
             if key.startswith(GUARD_ROW):
@@ -277,18 +302,19 @@ class JobReplicator:
             replica.raft.restore(hard_states.decode(record.pop(HEAD_KEY)), record, now)
             replica.leads = replica.raft.is_leader
             if not replica.leads:
-                self._events.append(LostLeadership(name))  # the coordinator may not know yet
+                self._events.append(LostLeadership(name))  # The coordinator may not know yet.
             effects += self._after(name, replica, RaftOutput(), now)
         return effects
 
     def on_message(self, arrived: PayloadArrived, now: Instant) -> list[Effect]:
+        """Handle a message on the guardian port. An append for an unknown job creates a replica."""
         source = arrived.source
         try:
             message = protocols.GUARD.decode(arrived.payload)
         except ProtocolError as error:
             return [refusal(source, error)]
         name = message.job
-        if "/" in name:  # it would end the job's part of a key on disk
+        if "/" in name:  # A slash separates the job id from the row key in storage keys.
             return [refusal(source, ProtocolError("bad-message", f"{name!r} is no job id"))]
         if isinstance(message, CheckpointAvailable):
             replica = self.live.get(name)
@@ -325,7 +351,7 @@ class JobReplicator:
         return effects
 
     def on_blob_failed(self, cid: Cid, now: Instant) -> None:
-        """Fetched again in a while, from the leader of then."""
+        """Schedule a retry of a failed blob fetch, from whichever node is the leader by then."""
         for replica in self.live.values():
             replica.on_checkpoint_failed(cid)
             if cid in replica.fetching:
@@ -363,8 +389,10 @@ class JobReplicator:
         return replica
 
     def _trip_ns(self, node: NodeId, at: Instant) -> Duration:
-        """How long a message to a node takes that leaves then. Where no route is known, no plan
-        explains its silence.
+        """Return the predicted one-way delay of a message sent to `node` at time `at`.
+
+        Without a known route, the contact plan cannot explain the node's silence, so only the
+        allowance for processing delays is returned.
         """
         route = self._router.predict(self._me, node, at)
         return self._router.local_health.slack_ns + (0 if route is None else route.arrive - at)
@@ -372,7 +400,7 @@ class JobReplicator:
     def _after(
         self, name: JobId, replica: ReplicatedJob, output: RaftOutput, now: Instant
     ) -> list[Effect]:
-        """What follows from a call to the Raft node, and from how it stands now."""
+        """Turn a Raft call's output into effects, then update blobs, events and membership."""
         raft = replica.raft
         effects = self._effects(name, output, now)
         effects += replica.drop_checkpoints(results_in(output.rows))
@@ -410,8 +438,9 @@ class JobReplicator:
         )
 
     def _report_ready(self, name: JobId, replica: ReplicatedJob, now: Instant) -> None:
-        """A job is accepted when its replicas have it, or that takes too long; and before it ends,
-        however quickly that is.
+        """Emit `ReplicationReady` once the guardians have the job, or the wait has timed out.
+
+        A job that ends before that is also reported, so that it is always accepted before it ends.
         """
         if replica.accept_by is None:
             return
@@ -424,7 +453,7 @@ class JobReplicator:
             self._events.append(ReplicationReady(name))
 
     def _report_changes(self, name: JobId, replica: ReplicatedJob) -> None:
-        """Tell the coordinator which node leads, and what has been committed."""
+        """Queue events for the coordinator about leadership changes and newly committed rows."""
         raft = replica.raft
         if replica.leads and not raft.is_leader:
             replica.leads = False
@@ -449,7 +478,7 @@ class JobReplicator:
             self._events.append(RowsCommitted(name, rows))
 
     def _update_members(self, name: JobId, replica: ReplicatedJob, now: Instant) -> list[Effect]:
-        """Have as many members as the job wants, and others for those that are lost."""
+        """Grow a job's Raft group to the wanted size, and replace members that are lost."""
 
         def find(taken: Collection[NodeId]) -> list[NodeId]:
             return self._candidates(replica.features, taken, replica.raft.hard_state.ends_at, now)
@@ -468,7 +497,10 @@ class JobReplicator:
         return [node for node in nodes if not missing_features(self._router, node, features)]
 
     def _lapse(self, name: JobId, replica: ReplicatedJob) -> list[Effect]:
-        """The job's time has been up for long: nothing waits for it any more."""
+        """Stop replicating a job that is `LAPSE_NS` past its deadline, and release its blobs.
+
+        If its end was never committed, a voting member reports the job's status as unknown.
+        """
         del self.live[name]
         raft = replica.raft
         effects = replica.release_blobs()
@@ -483,7 +515,7 @@ class JobReplicator:
         return [*effects, ReportJob(name, "unknown", code=QUORUM_LOST)]
 
     def _make_room(self) -> list[Effect]:
-        """Where there are too many jobs, forget the oldest that has ended."""
+        """Evict the ended job with the earliest deadline if `REPLICATED_JOBS_MAX` is reached."""
         if len(self.replicas) < REPLICATED_JOBS_MAX:
             return []
         ended = [name for name in self.replicas if name not in self.live]
@@ -499,40 +531,42 @@ class JobReplicator:
 
 @dataclass(slots=True)
 class ReplicatedJob:
-    """One job's record here, and the blobs that the job needs."""
+    """This node's replica of one job: its Raft member, and the blobs needed to take over."""
 
     raft: RaftNode
     lapsed: bool = False
-    """Its time has been up for long, and its end is not known."""
+    """Whether the job was abandoned long after its deadline without a committed end."""
 
     leads: bool = False
-    """The coordinator knows that this node leads."""
+    """Whether the local coordinator has been told that this node leads the job."""
     reported_rows: set[str] = field(default_factory=set)
-    """Committed rows that the coordinator knows."""
+    """The keys of the rows that the local coordinator already knows about."""
     reported_version: Version = 0
-    """Up to this state."""
+    """The newest committed version whose rows have been passed to the local coordinator."""
     accept_by: Instant | None = None
-    """While the job is not accepted: how long that waits for replicas."""
+    """Time at which the job is accepted even without all guardians; None once it is accepted."""
     is_seeded: bool = False
-    """Its first members were no learners, so they may still lack its blobs."""
+    """Whether the first members skipped the learner stage, and so may lack the job's blobs."""
     membership: MembershipChange = field(default_factory=MembershipChange)
     features: frozenset[str] = frozenset()
-    """Those that new members need."""
+    """The protocol features that a node must support to become a guardian of this job."""
 
     keeps_blobs: bool = False
-    """The job's blobs are kept here, or fetched."""
+    """Whether this replica has started to fetch and pin the job's blobs."""
     missing: dict[Cid, None] = field(default_factory=dict)
     fetching: dict[Cid, None] = field(default_factory=dict)
     kept: dict[Cid, None] = field(default_factory=dict)
     fetch_at: Instant | None = None
+    """Time at which failed blob fetches are retried, or None if no retry is scheduled."""
 
     checkpoints: dict[int, CheckpointAvailable] = field(default_factory=dict)
-    """By shard, the newest that is here whole, for the next leader."""
+    """Each shard's newest completely fetched checkpoint, kept in case this node takes over."""
     arriving: dict[int, CheckpointAvailable] = field(default_factory=dict)
-    """Newer ones, on their way."""
+    """The newer checkpoints that are still being fetched from the leader, by shard."""
 
     @property
     def has_job(self) -> bool:
+        """Whether this replica has received the rows that define the job."""
         return f"{JOB_KEY}0" in self.raft.rows
 
     @property
@@ -551,7 +585,7 @@ class ReplicatedJob:
         return self.keeps_blobs and not self.fetching and not self.missing
 
     def keep_blobs(self, me: NodeId) -> list[Effect]:
-        """Begin to keep what the job needs, unless that is done already."""
+        """Start fetching and pinning the job's blobs, unless that has already begun."""
         if self.keeps_blobs or not self.has_job:
             return []
         self.keeps_blobs = True
@@ -559,7 +593,7 @@ class ReplicatedJob:
         return self.fetch(me)
 
     def fetch(self, me: NodeId) -> list[Effect]:
-        """Ask the leader for blobs that are not here yet."""
+        """Request the next group of missing blobs from the leader, unless fetches are in flight."""
         self.fetch_at = None
         if self.fetching:
             return []
@@ -571,12 +605,12 @@ class ReplicatedJob:
         return [BlobWanted(cid, source, FETCH_NS) for cid in cids]
 
     def push_blobs(self, nodes: Iterable[NodeId]) -> list[Effect]:
-        """Send small blobs ahead to nodes that are invited to keep the job."""
+        """Push the job's small blobs to newly invited guardians, without waiting for requests."""
         cids = [*self.kept, *self.fetching, *self.missing][:PUSHED_MAX]
         return [BlobPushed(cid, node) for node in nodes for cid in cids]
 
     def release_blobs(self) -> list[Effect]:
-        """The job needs its blobs here no more."""
+        """Unpin all blobs and checkpoints that this replica keeps for the job."""
         released = [BlobUnwanted(cid) for cid in (*self.kept, *self.fetching)]
         self.keeps_blobs = False
         self.kept = {}
@@ -587,31 +621,31 @@ class ReplicatedJob:
     # --- checkpoints of its shards --------------------------------------------------------------
 
     def on_checkpoint(self, source: NodeId, checkpoint: CheckpointAvailable) -> list[Effect]:
-        """The leader has a newer checkpoint of a shard. Those saved meanwhile are passed over."""
+        """Fetch a checkpoint from the leader, unless one is already being fetched for the shard."""
         if checkpoint.shard in self.arriving or source != self.raft.hard_state.voice:
             return []
         self.arriving[checkpoint.shard] = checkpoint
         return [BlobWanted(checkpoint.state, source, FETCH_NS)]
 
     def on_checkpoint_stored(self, cid: Cid) -> list[Effect]:
-        """If this blob is a checkpoint, it replaces the last one of its shard."""
+        """Replace a shard's checkpoint if the newly stored blob is the one being fetched for it."""
         shards = [shard for shard, entry in self.arriving.items() if entry.state == cid]
         replaced = [self.checkpoints[i].state for i in shards if i in self.checkpoints]
         self.checkpoints |= {shard: self.arriving.pop(shard) for shard in shards}
         return [BlobUnwanted(state) for state in replaced]
 
     def on_checkpoint_failed(self, cid: Cid) -> None:
-        """It could not be fetched: the next one may."""
+        """Abandon a checkpoint whose fetch failed, so that the shard's next one can be fetched."""
         self.arriving = {i: entry for i, entry in self.arriving.items() if entry.state != cid}
 
     def take_checkpoints(self) -> tuple[CheckpointAvailable, ...]:
-        """This node leads now: the coordinator keeps what is here whole."""
+        """Remove and return the stored checkpoints, for the coordinator to own after a takeover."""
         checkpoints = tuple(self.checkpoints.values())
         self.checkpoints = {}
         return checkpoints
 
     def drop_checkpoints(self, shards: Iterable[int]) -> list[Effect]:
-        """No holder will go on from the checkpoints of these shards."""
+        """Release the stored and incoming checkpoints of shards that will not be resumed."""
         tables = (self.checkpoints, self.arriving)
         entries = [table.pop(shard, None) for shard in shards for table in tables]
         return [BlobUnwanted(entry.state) for entry in entries if entry is not None]

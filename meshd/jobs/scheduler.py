@@ -1,6 +1,7 @@
-"""The machine of jobs: hands each event and message to the part that it concerns.
+"""The job subsystem's state machine, which dispatches each event and message to a component.
 
-The parts are public, for those that ask about one of them; `view` shows what all of them work on.
+The components are public attributes of `Scheduler`, so that callers can query them directly.
+`Scheduler.view` returns a summary of all of them.
 """
 
 from __future__ import annotations
@@ -71,27 +72,33 @@ from protocols.record import Beacon, Presence
 from protocols.types import Duration, Instant, JobId, NodeId
 
 CRAFT_ROW = "craft"
-"""The row with the charge of the battery, and how hot the node was."""
+"""Storage key of the row that holds the spacecraft's battery charge and temperature."""
 
 
 class SchedulerView(NamedTuple):
-    """What a scheduler works on. The tables are its own: they change with the next event."""
+    """A read-only view of a scheduler's current work.
+
+    The mappings are the scheduler's own and are not copied, so they change with the next event.
+    """
 
     jobs: Mapping[JobId, ActiveJob]
-    """Jobs that this node leads, ended ones included."""
+    """The jobs that this node coordinates, including ended jobs."""
     replicas: Mapping[JobId, ReplicatedJob]
     held: Mapping[Lease, HeldShard]
     holds: int
-    """Slots reserved for schedulers that have asked for a bid."""
+    """Number of slot reservations held for coordinators that have asked this node for a bid."""
     auctions: int
     explanations: int
-    """Placements of which the candidates are remembered."""
+    """Number of past placements whose candidate rankings are kept so that they can be explained."""
     results: int
     results_awaited: int
 
 
 class Scheduler:
-    """Leads jobs, runs shards, keeps results and records; publishes the load after each event."""
+    """Combines a node's roles in jobs: coordinator, shard runner, sink and guardian.
+
+    After each event it also publishes the node's load in a beacon, if one is due.
+    """
 
     def __init__(
         self,
@@ -134,9 +141,9 @@ class Scheduler:
             ResultReady: self.sink.on_ready,
             Renew: self.coordinator.on_renewal,
         }
-        """All other messages are reports on one shard, for the coordinator."""
+        """Handlers by message type. Any other type goes to the coordinator as a shard report."""
 
-    # --- what is known --------------------------------------------------------------------------
+    # --- queries --------------------------------------------------------------------------------
 
     def view(self) -> SchedulerView:
         coordinator = self.coordinator
@@ -153,18 +160,18 @@ class Scheduler:
         )
 
     def jobs(self) -> tuple[JobView, ...]:
-        """Jobs that this node leads, or accepted and another leads now."""
+        """Return the jobs that this node leads, and those submitted here that another now leads."""
         led = self.coordinator.view()
         names = {view.job for view in led}
         others = (view for view in self.replicator.view() if view.job not in names)
         return (*led, *(view for view in others if view.row.home == self._me))
 
     def names(self) -> set[JobId]:
-        """Every job whose record is here."""
+        """Return the ids of all jobs that this node coordinates or replicates."""
         return {*self.coordinator.names(), *self.replicator.names()}
 
     def find(self, job: JobId) -> JobView | None:
-        """A job as far as this node knows it: as its leader, or by its replica."""
+        """Return a snapshot of a job from the coordinator or else from a replica, or None."""
         return self.coordinator.find(job) or self.replicator.find(job)
 
     def next_deadline(self) -> Instant | None:
@@ -175,12 +182,13 @@ class Scheduler:
     # --- events ---------------------------------------------------------------------------------
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
+        """Process one event, and return the effects that the driver must carry out, in order."""
         effects = self._handle(event, now)
         if changes := self.coordinator.apply_replication(now):
-            # Who leads, and what the leader does, in one commit.
+            # Persist a change of leadership and the new leader's actions in one commit.
             effects = persist_first([*effects, *changes])
         if isinstance(event, Started):
-            return effects  # its presence comes first, which has the load of an idle node
+            return effects  # No beacon yet: the node's presence comes first and reports it as idle.
         row = self.runner.supply.row(now)
         persisted = [] if row is None else [Persist(CRAFT_ROW, row)]
         gap_ns = self._health.scale_wait(BEACON_GAP_NS, BEACON_GAP_MAX_NS)
@@ -258,8 +266,9 @@ class Scheduler:
                 return [*self.coordinator.on_blob_failed(event, now), *failed, *results]
 
     def _deliver_here(self, effects: list[Effect], now: Instant) -> list[Effect]:
-        """Messages of the sink to this very node arrive at once: a result and all that follows from
-        it are one commit.
+        """Handle the sink's messages to this same node immediately, instead of sending them.
+
+        A result and everything that follows from it are then persisted in one commit.
         """
         delivered: list[Effect] = []
         for effect in effects:

@@ -1,11 +1,12 @@
-"""Services: programs with a state that stay over a region while satellites pass.
+"""Services, which are stateful programs that stay over a region by moving between satellites.
 
-A service runs in turns. Each turn is a job of one shard, for one node alone: it takes the last
-state and the requests that wait, and puts out the next state. Leases, epochs and results of jobs
-see to it that one state follows from another, whichever node fails.
+A service runs as a sequence of turns. Each turn is a single-shard job, pinned to one node, that
+takes the latest state and any pending requests and outputs the next state. The leases and epochs of
+jobs guarantee that each state derives from the previous one, whichever node fails.
 
-`Services` has each turn run by the satellite that stays longest over the region. Before that
-leaves, its successor runs a copy of a turn (`WarmStandby`). `ServiceRow` survives a restart.
+`Services` keeps the turns on one satellite while it is over the region, and then moves them to the
+satellite that will stay longest. Before the handover, the successor runs a copy of a turn as a
+`WarmStandby`. A `ServiceRow` is the part of a service that survives a restart.
 """
 
 from __future__ import annotations
@@ -44,50 +45,56 @@ from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec
 from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, JobId, NodeId
 
 SERVICE_ROW = "service/"
+"""Prefix of the storage key of a `ServiceRow`. The service's name follows it."""
+
 SERVICES_MAX = 64
+"""Maximum number of services that one node manages, including stopped services."""
 
 TENURES_MAX = 256
-"""Remembered of a service; the oldest is forgotten first."""
+"""Maximum number of `Tenure` records in a service's history. The oldest is dropped first."""
 
 REQUESTS_MAX = 256
-"""Requests that wait for one service."""
+"""Maximum number of requests that can be queued for one service."""
 
 TAKEN_MAX = 16
-"""Requests that one turn takes."""
+"""Maximum number of queued requests that are passed to one turn of a service."""
 
 LOOK_AGAIN_NS = SECOND
+"""Interval at which a service is re-evaluated, and the base of its backoff after failures."""
+
 EXCLUDED_NS = MINUTE
-"""How long a node that failed a service is not asked again."""
+"""Time for which a service avoids a node after one of its turns has failed there."""
 
 PAUSE_MAX_NS = MINUTE
-"""The longest pause after turns that failed one after another."""
+"""Upper limit of the exponential backoff after consecutive failed turns of a service."""
 
 TURN_MARGIN_NS = SECOND
-"""A turn begins where its satellite stays for so much longer than the turn should take."""
+"""Time that a satellite must stay over the region beyond a turn's estimate to keep serving."""
 
 
 class ServiceRow(msgspec.Struct, frozen=True, array_like=True):
-    """What must survive a restart of the node that keeps a service."""
+    """The persistent record of a service, which survives a restart of the node that manages it."""
 
     spec: JobSpec
-    """Its one shard is a turn; the region it names is where the service stays."""
+    """The single-shard job that each turn runs. Its placement region is the service's region."""
     every_ns: Duration
-    """From the beginning of a turn to that of the next, unless it takes longer."""
+    """Interval between the starts of consecutive turns, unless a turn takes longer."""
     begun_at: Instant
     turns: int = 0
-    """How many it is to take; 0: it goes on until it is stopped."""
+    """Number of turns after which the service stops; 0 to run until it is stopped explicitly."""
     stopped: bool = False
     runs: int = 0
-    """Jobs submitted for it, ever: each has a name of its own."""
+    """Number of jobs ever submitted for this service, used to give each a unique id."""
     turn: int = 0
-    """States made."""
+    """Number of turns completed, each of which produced a new state."""
     state: Cid | None = None
+    """CID of the service's latest state, or None before the first turn has completed."""
     maker: JobId | None = None
-    """The job that made it. Its result is kept until the next state is here."""
+    """The job that produced the latest state. Its result is kept until the next state is stored."""
     job: JobId | None = None
-    """The turn that is under way."""
+    """The job of the turn in progress, or None between turns."""
     node: NodeId | None = None
-    """The node that serves."""
+    """The node that currently runs the service's turns; None at first and after a failure."""
 
 
 service_rows: msgspec.msgpack.Decoder[ServiceRow] = msgspec.msgpack.Decoder(ServiceRow)
@@ -95,25 +102,30 @@ service_rows: msgspec.msgpack.Decoder[ServiceRow] = msgspec.msgpack.Decoder(Serv
 
 @dataclass(slots=True)
 class Tenure:
-    """The turns that one node took one after another."""
+    """A period in which one node ran consecutive turns of a service."""
 
     node: NodeId
     begin: Instant
     gap_ns: Duration
-    """How long the service was due and no node had taken it on."""
+    """Downtime before this tenure: from when a turn was due until this node accepted it."""
     finish: Instant = 0
-    """When its last state was here; 0 before the first."""
+    """Time at which this tenure's latest state was stored; 0 until its first turn completes."""
     turns: int = 0
     why: str = ""
-    """What ended the tenure before: "left" its region, "silent" between two turns, or the code by
-    which a turn was lost.
+    """The reason why this tenure began.
+
+    It is "begun" for a new service, "restarted" after a restart of the managing node, "left" if the
+    previous satellite left the region, "silent" if it became unavailable between two turns, or else
+    the error code of the turn that failed.
     """
 
 
 @dataclass(slots=True)
 class WarmStandby:
-    """The successor runs a copy of a turn, whose output is thrown away: code and state are there
-    when it takes over, and a node that cannot run them is known before.
+    """A trial run of a service's turn on the satellite that is to take over next.
+
+    Its output is discarded. It ensures that the program and state are in place before the handover,
+    and reveals in advance if the successor cannot run them.
     """
 
     job: JobId
@@ -123,52 +135,59 @@ class WarmStandby:
 
 @dataclass(slots=True)
 class Service:
-    """One service as its keeper works on it."""
+    """The in-memory state of one service on the node that manages it."""
 
     name: str
     row: ServiceRow
     due_at: Instant
-    """When the next turn should begin."""
+    """Time at which the next turn should start."""
     look_at: Instant
-    """When there is something to do, unless a job ends before."""
+    """Time at which the service is next re-evaluated, unless one of its jobs ends earlier."""
     begun_at: Instant = 0
-    """When the turn under way was taken on."""
+    """Time at which a node accepted the current or most recent turn."""
     standby: WarmStandby | None = None
     excluded: dict[NodeId, Instant] = field(default_factory=dict)
-    """Nodes that failed it, and until when they are not asked again."""
+    """Nodes on which a turn failed, each with the time until which the service avoids it."""
     failures: int = 0
-    """Turns that failed since one succeeded."""
+    """Number of consecutive failed turns."""
     code: str = ""
-    """Why the last turn failed; empty after one that succeeded."""
+    """The error code of the last turn, or empty if it succeeded."""
     why: str = "begun"
-    """What will have ended the present tenure, as in `Tenure.why`."""
+    """The reason that will be recorded in `Tenure.why` when the next tenure begins."""
     tenures: deque[Tenure] = field(default_factory=lambda: deque(maxlen=TENURES_MAX))
     requests: deque[tuple[str, str]] = field(default_factory=deque)
-    """Requests that wait, with their ids. A restart forgets them."""
+    """Queue of unanswered requests, as (id, text). It is not persisted across a restart."""
     taken: int = 0
-    """How many of them the turn under way has."""
+    """Number of requests, from the front of the queue, that were passed to the current turn."""
     one_by_one: bool = False
-    """Turns failed that had several of them: each has a turn of its own until all are answered."""
+    """Whether each turn gets only one request, in order to isolate one that causes failures.
+
+    It is set when turns with several requests fail repeatedly, and cleared once the queue is empty.
+    """
 
     @property
     def gaps_ns(self) -> list[Duration]:
-        """How long the service stood still at each hand-over, in order."""
+        """The downtime of the service at each handover, oldest first."""
         return [tenure.gap_ns for tenure in self.tenures if tenure.why != "begun"]
 
     def take_answered(self) -> list[str]:
-        """The requests that the last turn had: the state it made answers them."""
+        """Dequeue the requests that the completed turn has processed, and return their ids."""
         answered = [self.requests.popleft()[0] for _ in range(self.taken)]
-        self.taken, self.one_by_one = 0, self.one_by_one and bool(self.requests)
+        self.taken = 0
+        self.one_by_one = self.one_by_one and bool(self.requests)
         return answered
 
     def take_refused(self) -> str | None:
-        """The request with which a turn fails that has no other: no turn takes it again."""
+        """Dequeue the request of a failed turn that had only one, and return its id, or else None.
+
+        The request is not retried. If the turn had several, later turns get one request each.
+        """
         self.one_by_one = self.one_by_one or self.taken > 1
         return self.requests.popleft()[0] if self.taken == 1 else None
 
 
 class Services:
-    """Keeps the services that were asked for at this node."""
+    """Manages the services that were started on this node, by submitting their turns as jobs."""
 
     def __init__(self, me: NodeId, router: Router, scheduler: Scheduler) -> None:
         self._me = me
@@ -177,10 +196,10 @@ class Services:
         self._constraints = PlacementConstraints(router)
         self._services: dict[str, Service] = {}
         self._jobs: dict[JobId, Service] = {}
-        """The service whose turn or copy a job is."""
+        """The service to which each running turn or warm standby job belongs, by job id."""
 
     def view(self) -> tuple[Service, ...]:
-        """Every service, also those that were stopped. Not to be changed."""
+        """Return all services, including stopped ones. The caller must not modify them."""
         return tuple(self._services.values())
 
     def next_deadline(self) -> Instant | None:
@@ -189,7 +208,7 @@ class Services:
             (service.look_at for service in services if not service.row.stopped), default=None
         )
 
-    # --- what happens ---------------------------------------------------------------------------
+    # --- events ---------------------------------------------------------------------------------
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:
@@ -213,7 +232,9 @@ class Services:
         return effects
 
     def _begin(self, wanted: ServiceWanted, now: Instant) -> list[Effect]:
-        """A service with the name of a stopped one begins afresh, its jobs numbered on."""
+        """Start a service. Reusing a stopped one's name resets its state but not its job
+        numbers.
+        """
         known = self._services.get(wanted.service)
         if known is not None and not known.row.stopped:
             return [Note("service-exists", {"service": wanted.service})]
@@ -226,14 +247,14 @@ class Services:
         return [_persist(service), *self._pin(row), *self._advance(service, now)]
 
     def _stop(self, service: Service) -> list[Effect]:
-        """No further turn; its last state stays."""
+        """Stop a service and cancel its jobs, but keep its latest state."""
         effects = [*self._drop(service.row.job), *self._drop_standby(service)]
         effects += [BlobUnwanted(cid) for cid in service.row.spec.cids]
         service.row = replace(service.row, stopped=True, job=None)
         return [_persist(service), *effects, Note("service-stopped", {"service": service.name})]
 
     def _on_request(self, request: ServiceRequested, now: Instant) -> list[Effect]:
-        """The next turn takes it, and begins as soon as it may."""
+        """Queue a request, and start the next turn early unless the last turn failed."""
         service = self._services.get(request.service)
         if service is None or service.row.stopped or len(service.requests) >= REQUESTS_MAX:
             fields = {"service": request.service, "request": request.request}
@@ -244,7 +265,7 @@ class Services:
         return self._advance(service, now)
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
-        """Go on with the turns that were under way; copies of them are forgotten."""
+        """Reload the services after a restart, resume their turns and cancel any standby jobs."""
         effects: list[Effect] = []
         for key, value in rows:
             if key.startswith(SERVICE_ROW):
@@ -261,7 +282,7 @@ class Services:
         return effects
 
     def _on_report(self, report: ReportJob, now: Instant) -> list[Effect]:
-        """A job was held, lost or ended: maybe the turn under way, or a copy of one."""
+        """Handle a job's progress report if the job is a service's turn or warm standby."""
         service = self._jobs.get(report.job)
         if service is None:
             return []
@@ -279,7 +300,7 @@ class Services:
     # --- one turn after another -----------------------------------------------------------------
 
     def _advance(self, service: Service, now: Instant) -> list[Effect]:
-        """Take in the last turn, and begin the next one or a copy, if it is time."""
+        """Process a turn that has ended, then start the next turn or a warm standby if due."""
         effects = self._settle(service, now)
         if 0 < service.row.turns <= service.row.turn:
             return [*effects, *self._stop(service)]
@@ -303,7 +324,7 @@ class Services:
         return [*effects, _persist(service), turn]
 
     def _settle(self, service: Service, now: Instant) -> list[Effect]:
-        """If the turn under way has ended, take in its state, or its failure."""
+        """Record the new state, or the failure, if the service's current turn has ended."""
         row = service.row
         view = None if row.job is None else self._scheduler.coordinator.find(row.job)
         if row.job is None or (view is not None and view.row.status is JobStatus.RUNNING):
@@ -328,14 +349,14 @@ class Services:
         return [_persist(service), *forgotten, *answered]
 
     def _fail(self, service: Service, code: str, now: Instant) -> list[Effect]:
-        """The turn has failed on its node: another is to take it, from the same state."""
+        """Handle a failed turn: exclude its node, and retry from the same state with backoff."""
         row = service.row
         if row.node is not None:
             service.excluded[row.node] = now + EXCLUDED_NS
         service.code = code
         service.why = code
         refused = service.take_refused() if service.failures else None
-        if service.failures:  # once may be the node's fault
+        if service.failures:  # Retry a first failure at once: it may be the node's fault.
             pause_ns = min(PAUSE_MAX_NS, LOOK_AGAIN_NS << min(service.failures, 10))
             service.due_at = max(service.due_at, now + pause_ns)
         service.failures += 1
@@ -347,8 +368,9 @@ class Services:
         return effects
 
     def _on_taken(self, service: Service, now: Instant) -> None:
-        """A node has taken on the turn: if it is another than before, a tenure begins."""
-        service.begun_at, node = now, service.row.node
+        """Record that a node accepted the turn, and open a new tenure if that is a handover."""
+        service.begun_at = now
+        node = service.row.node
         assert node is not None
         if service.tenures and service.tenures[-1].node == node and service.why == "left":
             return
@@ -359,7 +381,7 @@ class Services:
     def _job_for(
         self, service: Service, node: NodeId, requests: tuple[str, ...] = ()
     ) -> JobSubmitted:
-        """A turn as a job for one node alone. Requests are its last arguments."""
+        """Build the job that runs one turn on `node`, with `requests` appended as arguments."""
         row = service.row
         job = JobId(f"{service.name}.{row.runs + 1}")
         service.row = replace(row, runs=row.runs + 1)
@@ -371,14 +393,14 @@ class Services:
             shards=(replace(turn, input=row.state, command=(*turn.command, *requests)),),
             sink=self._me,
             placement=PlacementSpec(nodes=(node,)),
-            guardians=1,  # the keeper alone decides which state counts
+            guardians=1,  # No replication: only this node decides which state is current.
         )
         return JobSubmitted(job, msgpack.encode(spec))
 
     # --- the successor --------------------------------------------------------------------------
 
     def _prepare_standby(self, service: Service, now: Instant) -> list[Effect]:
-        """If the serving satellite leaves soon, the one that stays longest then runs a copy."""
+        """Start a warm standby on the best successor if the serving satellite leaves soon."""
         serving = service.row.node
         region = service.row.spec.placement.region
         if service.standby is not None or serving is None or region is None:
@@ -413,7 +435,11 @@ class Services:
     # --- the node of a turn ---------------------------------------------------------------------
 
     def _choose(self, service: Service, now: Instant) -> NodeId | None:
-        """The serving node while it stays; then a standby that is ready; else the longest stay."""
+        """Return the node for the next turn, or None if no eligible node is over the region.
+
+        The serving node is preferred if it stays long enough, then a standby that is ready, and
+        then the satellite that stays longest.
+        """
         stays = self._stays(service, now, now)
         standby = service.standby.node if service.standby and service.standby.done else None
         for node in (service.row.node, standby):
@@ -422,30 +448,30 @@ class Services:
         return longest_stay(stays)
 
     def _should_still_serve(self, service: Service, now: Instant) -> bool:
-        """Whether the last serving node should still be over the region for a turn."""
+        """Return whether the plan keeps the last serving node over the region for another turn."""
         node = service.row.node
         region = service.row.spec.placement.region
         leaves_at = None if node is None or region is None else self._until(region, node, now)
         return leaves_at is not None and leaves_at >= _turn_end(service, now)
 
     def _stays(self, service: Service, now: Instant, at: Instant) -> dict[NodeId, Instant]:
-        """Nodes that could take a turn and are over the region at an instant: until when."""
+        """Return the eligible nodes that are over the region at time `at`, and when each leaves."""
         spec = service.row.spec
         service.excluded = {node: end for node, end in service.excluded.items() if end > now}
         candidates = self._scheduler.loads.candidates(spec.kind, self._me, now)
         nodes = [candidate.node for candidate in candidates]
-        barred = self._constraints.permanent_reasons(spec, nodes)
-        nodes = [node for node in nodes if node not in barred]
+        ineligible = self._constraints.permanent_reasons(spec, nodes)
+        nodes = [node for node in nodes if node not in ineligible]
         region = spec.placement.region
         if region is None:
             return dict.fromkeys(nodes, now + AHEAD_NS + MINUTE)
         times = ((node, self._until(region, node, at)) for node in nodes)
         stays = {node: until for node, until in times if until is not None}
         good = {node: until for node, until in stays.items() if node not in service.excluded}
-        return good or stays  # a node that has failed is better than none
+        return good or stays  # An excluded node is better than no node at all.
 
     def _until(self, region: RegionSpec, node: NodeId, at: Instant) -> Instant | None:
-        """How long a satellite that is over a region at an instant stays there."""
+        """Return when a satellite leaves a region, or None if it is not over the region at `at`."""
         plan = self._router.plan
         site = satellite_site(self._router, node)
         if plan is None or site is None:
@@ -455,13 +481,13 @@ class Services:
     # --- jobs and files -------------------------------------------------------------------------
 
     def _drop(self, job: JobId | None) -> list[Effect]:
-        """The output of this job is needed no more."""
+        """Cancel and delete one of a service's jobs, whose output is no longer needed."""
         if job is None or self._jobs.pop(job, None) is None:
             return []
         return [JobCancelled(job), JobForgotten(job)]
 
     def _pin(self, row: ServiceRow) -> list[Effect]:
-        """Its program stays here between two turns. The state stays as a result."""
+        """Pin a service's program files between turns. Its state is kept as a job result."""
         return [BlobWanted(cid, self._me, PAUSE_MAX_NS) for cid in row.spec.cids]
 
 
@@ -470,5 +496,5 @@ def _persist(service: Service) -> Persist:
 
 
 def _turn_end(service: Service, now: Instant) -> Instant:
-    """How long a node must stay to take a turn."""
+    """Return the time until which a node must stay over the region to run a turn starting now."""
     return now + round(service.row.spec.estimate_s * SECOND) + TURN_MARGIN_NS

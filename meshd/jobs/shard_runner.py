@@ -1,9 +1,10 @@
-"""The shards that this node runs for schedulers: accepted, fetched, queued, run, and released.
+"""The worker side of jobs: accepts shards from coordinators, fetches their inputs and runs them.
 
-`ShardRunner` answers probes and offers, starts work when its inputs, a slot and power are there,
-and renews its leases until the results are delivered. `HeldShard` is one shard from its offer to
-its release; `WorkPolicy` is what the node takes on at all. The order of work is that of
-`placement.slots`; workers get their orders as effects (`RunShard`, `StopShard`).
+`ShardRunner` answers probes and offers, starts a shard once its inputs, a slot and power are
+available, and renews the lease until the result is delivered. `HeldShard` is the state of one shard
+from its offer to its release, and `WorkPolicy` says which work the node accepts. `placement.slots`
+decides the order in which queued shards run. Worker processes are controlled through the effects
+`RunShard` and `StopShard`. A `scheduler` argument is the node that coordinates the shard's job.
 """
 
 from __future__ import annotations
@@ -61,55 +62,64 @@ from protocols.record import Beacon
 from protocols.types import MILLISECOND, SECOND, Cid, Duration, Instant, JobId, NodeId
 
 Lease = tuple[JobId, int, int]
-"""(job, shard, epoch)."""
+"""The identifier of one lease on a shard: (job id, shard number, epoch)."""
 
 HELD_MAX = 4_096
-"""Shards held, finished and not yet released ones included."""
+"""Maximum number of shards that a node holds, including finished ones not yet released."""
 
 FOREIGN_SHARE = 3
-"""One part in so many of a node's slots is the most that one foreign operator may fill."""
+"""Quota for the jobs of other operators: each may use at most `slots // FOREIGN_SHARE` slots.
+
+The quota counts all of the operator's unfinished shards on this node, including queued ones.
+"""
 
 FETCH_NS = 60 * SECOND
+"""Timeout for fetching one of the blobs that a shard needs."""
 
 SAVED_MAX = 2
-"""Checkpoints of a shard that stay here: one may be on its way while the next comes."""
+"""Number of a running shard's checkpoints kept, so that one can be fetched as the next is saved."""
 
 RENEWALS_A_LEASE = 3
+"""Number of renewals that a holder sends within one lease duration."""
+
 RENEWAL_GAP_MIN_NS = 500 * MILLISECOND
-"""However short a lease an offer asks for."""
+"""Minimum interval between lease renewals, however short the lease in an offer is."""
 
 RELEASED_TRIPS = 4
-"""Trips from the end of a shard to its release: the report, the request for its output, the output,
-and the release.
+"""Number of one-way trips between the end of a shard and the arrival of its release.
+
+They are the report, the request for the output, the output, and the release.
 """
 
 MEGABYTE = 1 << 20
+"""Number of bytes in the "MB" of a job's memory and output limits (one mebibyte)."""
 
 
 @dataclass(frozen=True, slots=True)
 class WorkPolicy:
-    """What this node takes on, and from which nodes."""
+    """The configuration of how much and which work a node accepts, and from whom."""
 
     slots: int
+    """Number of shards that the node runs at the same time; 0 if it runs none."""
     kinds: tuple[str, ...] = ("onnx",)
     remote: bool = True
-    """Whether other nodes may send work here."""
+    """Whether the node accepts shards of jobs that other nodes coordinate."""
     craft: Spacecraft | None = None
-    """Its power and cooling; None: mains power."""
+    """The model of the spacecraft's power and cooling, or None for a node on mains power."""
 
     @property
     def idle(self) -> Beacon:
-        """The beacon of a node of this policy that holds nothing."""
-        kinds = self.kinds if self.remote else ()  # other nodes need not ask
+        """The load beacon that a node with this policy publishes while it holds no shards."""
+        kinds = self.kinds if self.remote else ()  # Advertise no kinds, so no work is offered.
         return Beacon(self.slots, 0, 0, 0, 1.0, kinds, None if self.craft is None else AMPLE_POWER)
 
 
 NO_WORK = Beacon(0, 0, 0, 0, 1.0, ())
-"""Of a node that drains."""
+"""The load beacon of a draining node. It advertises no slots, so that no work is offered."""
 
 
 class ShardRunner:
-    """Runs what it accepted, as many at once as it has slots, and publishes that in its beacon."""
+    """Accepts, queues and runs shards within the node's slots, and publishes the node's load."""
 
     def __init__(
         self,
@@ -121,14 +131,14 @@ class ShardRunner:
         pace: int = 1,
         health: LocalHealth | None = None,
         revision: int = REVISION,
-        takes_bundles: Callable[[NodeId], bool] = lambda node: False,
+        accepts_batches: Callable[[NodeId], bool] = lambda node: False,
     ) -> None:
-        self._accepts_batches = takes_bundles
+        self._accepts_batches = accepts_batches
         self._unreported: list[tuple[HeldShard, WorkReceipt | None, bytes | None]] = []
-        """Shards that have ended, with their small outputs: they are reported together."""
+        """Ended shards waiting to be reported together, each with its receipt and small output."""
         self._report_at: Instant | None = None
         self._fetching: dict[Lease, HeldShard] = {}
-        """Those held that have never had all their inputs."""
+        """The held shards that have not yet received all of their inputs."""
         self._me = me
         self.policy = policy
         self._trust = trust
@@ -143,7 +153,7 @@ class ShardRunner:
         self.beacon_publisher = BeaconPublisher()
         self._idle = self._load = policy.idle
         self._load_of = (0, 1.0)
-        """The last load was worked out after so many changes of the schedule, at this speed."""
+        """The (schedule change count, speed) for which the cached `_load` was computed."""
 
     def view(self) -> tuple[tuple[Lease, HeldShard], ...]:
         return tuple((lease, self.held[lease]) for lease in sorted(self.held))
@@ -155,12 +165,18 @@ class ShardRunner:
         others = (publish_at, self._renew_at, self._report_at, look_at, self.supply.next_deadline())
         return min((*times, *(at for at in others if at is not None)), default=None)
 
-    # --- what schedulers ask for ----------------------------------------------------------------
+    # --- messages from coordinators -------------------------------------------------------------
 
     def on_probe(
         self, scheduler: NodeId, probe: Probe, now: Instant, behind_ns: Duration = 0
     ) -> list[Effect]:
-        """Bid when work could start, and hold a slot for it; or say why it would be declined."""
+        """Answer a probe with a bid that says when work could start here, and reserve a slot.
+
+        If the node would decline the work, the bid carries the reason as its code instead.
+
+        Args:
+            behind_ns: How long the links on the probe's path are busy with other transfers.
+        """
         code = self._refusal(scheduler, probe.kind)
         schedule = self.schedule
         begins = None if code else self.supply.earliest(probe.work_ns, now)
@@ -178,6 +194,10 @@ class ShardRunner:
         return [self._messenger.send(scheduler, bid, now)]
 
     def on_offer(self, scheduler: NodeId, offer: Offer, now: Instant) -> list[Effect]:
+        """Accept an offered shard and fetch its blobs, or decline it with a code.
+
+        This is idempotent: a repeated offer is accepted again, but the shard runs only once.
+        """
         lease = (offer.job, offer.shard, offer.epoch)
         accept = self._messenger.send(scheduler, Accept(*lease), now)
         known = self.held.get(lease)
@@ -201,11 +221,11 @@ class ShardRunner:
         self.schedule.add(lease, task)
         self._renew_by(now + renewal_ns(offer))
         wanted = [BlobWanted(cid, node, FETCH_NS) for cid, node in shard.blobs]
-        # The scheduler may be this very node, and release a result at once: `Accept` comes last.
+        # Send `Accept` last: the coordinator may be this node, and may release a result at once.
         return [*wanted, *(self._start(now) if not shard.missing else []), accept]
 
     def on_inputs(self, scheduler: NodeId, ready: InputsReady, now: Instant) -> list[Effect]:
-        """A part of a pipeline can begin, or is expected to at another time."""
+        """Give a waiting pipeline shard its inputs, or update the time when they are expected."""
         lease = (ready.job, ready.shard, ready.epoch)
         shard = self.held.get(lease)
         if shard is None or shard.scheduler != scheduler or not shard.awaits_input:
@@ -220,19 +240,22 @@ class ShardRunner:
         return [*wanted, *self._start(now)]
 
     def on_release(self, scheduler: NodeId, release: Release, now: Instant) -> list[Effect]:
+        """Stop and discard a shard whose lease has ended, and start queued work in its place."""
         lease = (release.job, release.shard, release.epoch)
         shard = self.held.get(lease)
         if shard is None or not shard.is_led_by(scheduler):
             return []
         if release.code == "unknown-job" and scheduler != shard.scheduler:
-            return []  # that node keeps the job's record no more
+            return []  # That node is no longer a guardian of the job.
         return [*self._drop(lease, now), *self._start(now)]
 
-    # --- when a scheduler is lost ---------------------------------------------------------------
+    # --- coordinator failover -------------------------------------------------------------------
 
     def on_verdict(self, node: NodeId, verdict: str, now: Instant) -> list[Effect]:
-        """A scheduler is gone, or back. Renewals go to the other nodes that keep its jobs too;
-        shards that still lack files are given up, as these were to come from there.
+        """React to the failure detector's new verdict on a node that coordinates shards held here.
+
+        While that node is "gone", renewals are also sent to the job's other guardians. Shards of
+        replicated jobs that still lack files are dropped, because the files were to come from it.
         """
         effects: list[Effect] = []
         shards = [(lease, shard) for lease, shard in self.held.items() if shard.scheduler == node]
@@ -245,7 +268,7 @@ class ShardRunner:
     def on_new_leader(
         self, source: NodeId, message: NotLeader | Adopt, now: Instant
     ) -> list[Effect]:
-        """Another node leads a job now (`Adopt`), or a node that does not names those that may."""
+        """Handle a new leader's `Adopt`, or a `NotLeader` redirect that lists possible leaders."""
         if isinstance(message, Adopt):
             return self._on_adopt(source, message, now)
         for shard in self.held.values():
@@ -255,7 +278,9 @@ class ShardRunner:
         return []
 
     def _on_adopt(self, leader: NodeId, adopt: Adopt, now: Instant) -> list[Effect]:
-        """Another node leads the job now: the shard goes on for it, under a new epoch."""
+        """Transfer a held shard to the job's new leader under a new epoch, without
+        restarting it.
+        """
         before = (adopt.job, adopt.shard, adopt.held)
         lease = (adopt.job, adopt.shard, adopt.epoch)
         shard = self.held.get(before)
@@ -273,7 +298,7 @@ class ShardRunner:
         messages = [Accept(*lease), *shard.saved[-1:], shard.finished]
         return reports + [self._messenger.send(leader, m, now) for m in messages if m is not None]
 
-    # --- what blobs and workers report ----------------------------------------------------------
+    # --- events from the blob store and workers -------------------------------------------------
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
         for shard in self._fetching.values():
@@ -283,6 +308,7 @@ class ShardRunner:
         return self._start(now)
 
     def on_blob_failed(self, cid: Cid, code: str, now: Instant) -> list[Effect]:
+        """Fail every shard that is still waiting for a blob that could not be fetched."""
         effects: list[Effect] = []
         for lease, shard in self.held.items():
             if cid not in shard.missing:
@@ -294,13 +320,14 @@ class ShardRunner:
         return effects
 
     def on_finished(self, event: ShardFinished, now: Instant) -> list[Effect]:
+        """Report a run that a worker has ended, and start queued work in the freed slot."""
         lease = self._running(event.run)
         if lease is None:
             return [] if event.output is None else [BlobUnwanted(event.output)]
         return [*self._finish(lease, event, now), *self._start(now)]
 
     def on_log(self, event: ShardLogged, now: Instant) -> list[Effect]:
-        """Pass on what a shard writes while it runs."""
+        """Forward a running shard's log output to its coordinator."""
         lease = self._running(event.run)
         if lease is None:
             return []
@@ -309,7 +336,7 @@ class ShardRunner:
         return [self._messenger.send(self.held[lease].scheduler, log, now)]
 
     def on_checkpoint(self, event: ShardCheckpointed, now: Instant) -> list[Effect]:
-        """Report a checkpoint to the scheduler; the last two stay here while the shard runs."""
+        """Report a new checkpoint to the coordinator, and keep only the shard's latest two."""
         lease = self._running(event.run)
         if lease is None:
             return [BlobUnwanted(event.state)]
@@ -322,18 +349,19 @@ class ShardRunner:
         return [*(BlobUnwanted(checkpoint.state) for checkpoint in old), sent]
 
     def _running(self, run: str) -> Lease | None:
-        """The lease of a run that a worker reports on."""
+        """Return the lease of the running shard that workers know as `run`, or None."""
         running = (lease for lease in self.schedule.view()[0] if self.held[lease].run == run)
         return next(running, None)
 
     # --- time, drains and beacons ---------------------------------------------------------------
 
     def wake(self, now: Instant) -> list[Effect]:
+        """Handle due timers: batched reports, renewals, job deadlines, power and reserved slots."""
         is_due = self._report_at is not None and self._report_at <= now
         effects = self._report(now) if is_due else []
         if self._renew_at is not None and self._renew_at <= now:
             effects += self._renew(now)
-        # Their jobs have ended; the release may be lost, or this node be out of reach.
+        # Drop shards past their job's deadline: the release may be lost or unable to reach us.
         ended = [lease for lease, shard in self.held.items() if shard.offer.ends_at <= now]
         for lease in ended:
             effects += self._drop(lease, now)
@@ -346,7 +374,7 @@ class ShardRunner:
         return effects + (self._start(now) if ended or is_power_due or is_slot_free else [])
 
     def drain(self, until: Instant, now: Instant) -> list[Effect]:
-        """Take no more shards, and give back those that are not expected to end by an instant."""
+        """Stop accepting shards, and hand back those that are not expected to finish by `until`."""
         self._draining = True
         effects: list[Effect] = []
         for lease, shard in list(self.held.items()):
@@ -359,11 +387,13 @@ class ShardRunner:
         return effects
 
     def beacon(self, now: Instant, gap_ns: Duration = BEACON_GAP_NS) -> list[Effect]:
-        """Called after every event: publish the present load, if it is time."""
+        """Publish the node's current load if a beacon is due. Call this after every event."""
         return self.beacon_publisher.update(self._current_load(now), now, gap_ns)
 
     def _current_load(self, now: Instant) -> Beacon:
-        """The wait is worked out when work comes or goes, not as time passes."""
+        """Return the node's load. The queue wait is recomputed only if the queue or speed
+        changed.
+        """
         if self._draining:
             return NO_WORK
         speed, power = self.supply.reported(now)
@@ -386,7 +416,7 @@ class ShardRunner:
     # --- one shard ------------------------------------------------------------------------------
 
     def _refusal(self, scheduler: NodeId, kind: str) -> str:
-        """Why this node takes no such work now; empty when it does."""
+        """Return the code with which this node now declines such work, or "" if it accepts it."""
         if self._draining:
             return "draining"
         if not self.policy.remote and scheduler != self._me:
@@ -404,7 +434,9 @@ class ShardRunner:
         return "queue-full" if is_full else ""
 
     def _is_share_full(self, scheduler: NodeId) -> bool:
-        """Whether a foreign operator has as much of this node already as it may."""
+        """Return whether the coordinator belongs to a foreign operator that has used up
+        its quota.
+        """
         trust = self._trust
         operator = trust.operator_of(scheduler)
         if trust.policy.open or scheduler == self._me or operator == trust.operator_of(self._me):
@@ -414,7 +446,9 @@ class ShardRunner:
         return theirs >= self.policy.slots // FOREIGN_SHARE
 
     def _start(self, now: Instant) -> list[Effect]:
-        """Start what is ready while there are slots."""
+        """Queue the shards whose inputs have arrived, and start as many as slots and
+        power allow.
+        """
         for lease, shard in list(self._fetching.items()):
             if shard.state is RunState.FETCHING and not shard.missing and not shard.awaits_input:
                 del self._fetching[lease]
@@ -429,14 +463,14 @@ class ShardRunner:
         return effects
 
     def _affords(self, lease: Lease, now: Instant) -> bool:
-        """Whether there is power and cooling for it now."""
+        """Try to reserve power and cooling for a shard, and return whether it can start now."""
         shard = self.held[lease]
         speed = self.supply.begin(shard.run, expected_run_ns(shard.offer), now)
         shard.speed = speed or shard.speed
         return speed is not None
 
     def _finish(self, lease: Lease, event: ShardFinished, now: Instant) -> list[Effect]:
-        """Report how a shard has ended, now or with the rest of its bundle."""
+        """Record the end of a shard, and report it now or later with the rest of its batch."""
         shard = self.held[lease]
         shard.state = RunState.DONE
         shard.since = now
@@ -454,19 +488,19 @@ class ShardRunner:
             wall_ns=event.wall_ns,
             sketch=event.sketch,
         )
-        # The leader of such a shard can check a shared signature, and no other shard waits for it.
+        # Delay the report only if no shard needs this output and the leader supports batches.
         is_tiny = receipt is not None and event.wall_ns < BATCH_NS // 2
-        is_bundled = is_tiny and shard.offer.sink and self._accepts_batches(shard.scheduler)
-        effects = [] if is_bundled else self._report(now)
+        is_batched = is_tiny and shard.offer.sink and self._accepts_batches(shard.scheduler)
+        effects = [] if is_batched else self._report(now)
         self._unreported.append((shard, receipt, event.data))
-        has_room = is_bundled and len(self._unreported) < BATCH_SHARDS_MAX
+        has_room = is_batched and len(self._unreported) < BATCH_SHARDS_MAX
         if has_room and any(job == lease[0] for job, _, _ in self.schedule.view()[1]):
             self._report_at = self._report_at or now + BATCH_NS
             return effects
         return effects + self._report(now)
 
     def _report(self, now: Instant) -> list[Effect]:
-        """Report the shards that have ended. A small result goes to the sink ahead of that."""
+        """Sign and send all pending reports, first pushing each small output to its sink."""
         ended = self._unreported
         self._unreported = []
         self._report_at = None
@@ -485,7 +519,7 @@ class ShardRunner:
         return effects
 
     def _give_back(self, runs: tuple[str, ...], now: Instant) -> list[Effect]:
-        """Stop what there is no power for: other nodes take it, and it has not failed."""
+        """Stop the runs that exceed the power budget, and decline them so they are not failures."""
         effects: list[Effect] = []
         for lease, shard in [entry for entry in self.held.items() if entry[1].run in runs]:
             decline = Decline(*lease, self.supply.shortage)
@@ -509,7 +543,7 @@ class ShardRunner:
         return effects
 
     def _renew(self, now: Instant) -> list[Effect]:
-        """Renew all leases; repeat the reports of shards that should have been released."""
+        """Renew all leases, and retransmit the reports of shards whose release is overdue."""
         self._renew_at = None
         for shard in self.held.values():
             self._renew_by(now + renewal_ns(shard.offer))
@@ -522,6 +556,8 @@ class ShardRunner:
 
 
 class RunState(StrEnum):
+    """The progress of a shard on the node that holds it."""
+
     FETCHING = "fetching"
     QUEUED = "queued"
     RUNNING = "running"
@@ -530,35 +566,37 @@ class RunState(StrEnum):
 
 @dataclass(slots=True)
 class HeldShard:
-    """One shard taken on, from the offer to its release."""
+    """A shard that this node has accepted, from the offer until its release."""
 
     scheduler: NodeId
-    """The node that leads its job."""
+    """The node that currently coordinates the shard's job."""
     offer: Offer
     run: str
-    """Its name for workers: the lease it began under, whichever node leads the job later."""
+    """The id by which workers know the run. It names the first lease, even after an adoption."""
     state: RunState
     missing: tuple[Cid, ...]
+    """The blobs that the shard needs and that have not arrived yet."""
     since: Instant
-    """When it came to be in this state."""
+    """Time at which the shard was accepted, started or ended, whichever was latest."""
     finished: Finished | None = None
     failed: tuple[Cid, ...] = ()
-    """Blobs that could not be had: they are not kept here, so there is nothing to release."""
+    """The blobs that could not be fetched. They are not pinned, so they must not be released."""
     byte_hops: int = 0
-    """Bytes times hops that it took to bring the others here."""
+    """Network cost of fetching the shard's blobs, in bytes multiplied by links crossed."""
     speed: float = 1.0
-    """As it begins: a hot node is throttled."""
+    """Speed factor set at the start of the run; below 1 if the node is thermally throttled."""
     saved: tuple[CheckpointSaved, ...] = ()
-    """Its last checkpoints here, as they were reported."""
+    """The reports of the shard's latest checkpoints, whose blobs this node still keeps."""
     lost: bool = False
-    """Its scheduler is gone, or leads no more: renewals go to the other nodes that keep the job."""
+    """Whether the coordinator is gone or deposed, so that renewals go to all guardians."""
     renewals: int = 0
-    """Since it has finished."""
+    """Number of renewals since the shard finished, which paces retransmission of its report."""
 
     @property
     def blobs(self) -> list[tuple[Cid, NodeId]]:
-        """What it needs, and the node that has it: the scheduler, or the holder of an earlier
-        stage.
+        """The blobs that the shard needs, each with the node to fetch it from.
+
+        That node is the coordinator or, for the output of an earlier stage, the node that ran it.
         """
         offer = self.offer
         home = self.scheduler
@@ -570,7 +608,7 @@ class HeldShard:
 
     @property
     def awaits_input(self) -> bool:
-        """It is part of a pipeline, and its inputs do not exist yet."""
+        """Whether this is a pipeline shard that is still waiting for `InputsReady`."""
         return self.state is RunState.FETCHING and self.offer.waits_ns is not None
 
     def add_inputs(self, inputs: tuple[Input, ...]) -> None:
@@ -578,11 +616,13 @@ class HeldShard:
         self.missing = tuple(dict.fromkeys((*self.missing, *(given.cid for given in inputs))))
 
     def is_led_by(self, node: NodeId) -> bool:
-        """Whether a node leads its job, or may have come to lead it."""
+        """Return whether `node` is the job's coordinator, or a guardian that may have
+        taken over.
+        """
         return node == self.scheduler or node in self.offer.guardians
 
     def transfer_to(self, leader: NodeId, adopt: Adopt) -> None:
-        """The same run, for the node that leads the job now."""
+        """Switch the shard to a new leader and lease epoch, while the run itself continues."""
         self.scheduler = leader
         self.lost = False
         self.offer = replace(self.offer, epoch=adopt.epoch, guardians=adopt.guardians)
@@ -591,12 +631,15 @@ class HeldShard:
         self.renewals = 0
 
     def repeats_report(self) -> bool:
-        """Whether this renewal repeats how it ended: the 2nd, 4th, 8th... after that do."""
+        """Count a renewal, and return whether it should retransmit the `Finished` report.
+
+        Retransmissions back off exponentially: they replace the 2nd, 4th, 8th... renewal.
+        """
         self.renewals += 1
         return self.renewals > 1 and self.renewals & (self.renewals - 1) == 0
 
     def run_order(self) -> RunShard:
-        """The order for a worker."""
+        """Build the `RunShard` effect that tells a worker process to run this shard."""
         offer = self.offer
         speed = self.speed
         return RunShard(
@@ -620,19 +663,25 @@ class HeldShard:
 
 
 def expected_run_ns(offer: Offer) -> Duration:
-    """How long a shard will run at speed 1: by its scheduler's experience, else by its job."""
+    """Return a shard's run time at speed 1: the coordinator's estimate, or else the job's own."""
     return offer.estimate_ns if offer.expected_ns is None else offer.expected_ns
 
 
 def renewal_ns(offer: Offer) -> Duration:
+    """Return the interval at which the lease in an offer must be renewed."""
     return max(RENEWAL_GAP_MIN_NS, offer.lease_ns // RENEWALS_A_LEASE)
 
 
 def renewals(
     held: Mapping[Lease, HeldShard], ended_by: Instant
 ) -> list[tuple[NodeId, Finished | Renew]]:
-    """A message for each scheduler with all its leases, and the reports of shards that ended by an
-    instant. Where a scheduler is lost, all nodes that may lead its jobs by now get one.
+    """Build the messages that renew all held leases, grouped by coordinator.
+
+    If a shard's coordinator is lost, its lease is also renewed with all guardians of the job.
+
+    Args:
+        ended_by: A shard that ended by this time is overdue for release, so its `Finished` report
+            may be retransmitted in place of a renewal.
     """
     leases: dict[NodeId, list[Leased]] = {}
     messages: list[tuple[NodeId, Finished | Renew]] = []

@@ -1,4 +1,4 @@
-"""The sink: results that end their journey at this node, fetched from their holders and kept."""
+"""The sink, which fetches the results destined for this node from their holders and stores them."""
 
 from __future__ import annotations
 
@@ -14,11 +14,18 @@ from protocols.job import ResultReady, ResultStored, ResultUnavailable
 from protocols.types import SECOND, Cid, Instant, JobId, NodeId
 
 FETCH_NS = 60 * SECOND
+"""Timeout for fetching a result from the node that computed it."""
+
 RESULTS_MAX = 100_000
+"""Maximum number of results that a sink stores or is fetching. More are refused as "sink-full"."""
 
 
 class Sink:
-    """A result counts once it is whole, matches its hash and is on disk."""
+    """Collects job results on their destination node.
+
+    A result is acknowledged only once it is complete, matches its hash and is on disk. The first
+    result stored for a shard is final, so a repeated announcement is idempotent.
+    """
 
     def __init__(self, me: NodeId, take_byte_hops: Callable[[Cid], int], pace: int = 1) -> None:
         self._take_byte_hops = take_byte_hops
@@ -26,21 +33,24 @@ class Sink:
         self.rows: dict[tuple[JobId, int], ResultRow] = {}
         self.by_job: dict[JobId, dict[int, ResultRow]] = {}
         self.expected: dict[tuple[JobId, int], tuple[NodeId, ResultReady]] = {}
-        """Results that are being fetched, with the scheduler that announced them."""
+        """The results being fetched, by (job, shard), each with its coordinator and
+        announcement.
+        """
 
     def view(self) -> dict[JobId, dict[int, ResultRow]]:
-        """Results here, by job and shard."""
+        """Return all stored results, by job and then by shard."""
         jobs: dict[JobId, dict[int, ResultRow]] = {}
         for (job, shard), row in sorted(self.rows.items()):
             jobs.setdefault(job, {})[shard] = row
         return jobs
 
     def result(self, job: JobId, shard: int) -> Cid | None:
-        """The output that counts, if it is here."""
+        """Return the CID of a shard's stored result, or None if this sink does not have it."""
         row = self.rows.get((job, shard))
         return row.output if row else None
 
     def restore(self, rows: tuple[tuple[str, bytes], ...], me: NodeId) -> list[Effect]:
+        """Reload the stored results after a restart, and pin their blobs again."""
         effects: list[Effect] = []
         for key, value in rows:
             if key.startswith(RESULT_ROW):
@@ -51,12 +61,12 @@ class Sink:
         return effects
 
     def on_ready(self, scheduler: NodeId, ready: ResultReady, now: Instant) -> list[Effect]:
-        """A scheduler announces a result, and the node that has it."""
+        """Fetch a result that a coordinator has announced, or acknowledge it if already stored."""
         key = (ready.job, ready.result)
         home = ready.home or scheduler
         row = self.rows.get(key)
         if row is not None and row.scheduler == home:
-            # Another run may have made other bytes: the first result that arrived counts.
+            # A rerun may have produced different bytes, but the first result stored is final.
             return [self._stored(scheduler, ready, row, now)]
         if row is not None:
             return [self._unavailable(scheduler, ready, "already-settled", now)]
@@ -67,11 +77,11 @@ class Sink:
             return []
         self.expected[key] = (scheduler, ready)
         wanted: list[Effect] = [BlobWanted(ready.output, ready.holder, FETCH_NS)]
-        # A later epoch means another holder: what was asked of the old one may never come.
+        # A later epoch means a new holder. Cancel the fetch from the old one, which may never end.
         return wanted if before is None else [*wanted, BlobUnwanted(before[1].output)]
 
     def forget(self, job: JobId) -> list[Effect]:
-        """Drop the results of a job, those that are still being fetched too."""
+        """Delete all results of a job, and cancel the fetches of those that have not arrived."""
         effects: list[Effect] = []
         for key in [(job, shard) for shard in self.by_job.pop(job, ())]:
             effects.append(Persist(f"{RESULT_ROW}{job}/{key[1]}", None))
@@ -81,6 +91,7 @@ class Sink:
         return effects
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
+        """Persist and acknowledge every announced result whose output is the newly stored blob."""
         effects: list[Effect] = []
         for key, (scheduler, ready) in list(self.expected.items()):
             if ready.output != cid:
@@ -98,6 +109,7 @@ class Sink:
         return effects
 
     def on_blob_failed(self, cid: Cid, code: str, now: Instant) -> list[Effect]:
+        """Report every announced result whose output could not be fetched as unavailable."""
         effects: list[Effect] = []
         for key, (scheduler, ready) in list(self.expected.items()):
             if ready.output == cid:
@@ -123,5 +135,5 @@ class Sink:
 
 
 def _is_older(ready: ResultReady, before: ResultReady) -> bool:
-    """Whether this announces nothing new: the same lease of the same copy, or one before it."""
+    """Return whether `ready` repeats `before`, or is for an earlier epoch of the same row."""
     return ready.shard == before.shard and ready.epoch <= before.epoch

@@ -1,4 +1,4 @@
-"""When the sink of a job is lost for good, its results go to the node that leads the job."""
+"""Sink failover: if a job's sink is permanently lost, the job's coordinator becomes the sink."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from meshd.routing.router import Router
 from protocols.types import MINUTE, Instant, NodeId
 
 LOST_NS = 2 * MINUTE
-"""A sink gone for so long is lost for good: daemons and computers start again sooner."""
+"""Time for which a sink must be gone before it is replaced. Restarts take less time than this."""
 
 
 class SinkFailover:
-    """Watches the sinks of the jobs led here."""
+    """Detects the loss of the sinks of jobs that this node coordinates, and replaces them."""
 
     def __init__(
         self,
@@ -34,24 +34,29 @@ class SinkFailover:
         self._replicator = replicator
 
     def check(self, job: ActiveJob, now: Instant) -> None:
-        """This node has come to lead the job: its sink may be lost by now."""
+        """Start the failover timer if the sink is already gone when this node starts to
+        lead a job.
+        """
         self.on_verdict(job, now, gone=self._is_gone(job.sink, now))
 
     def on_verdict(self, job: ActiveJob, now: Instant, *, gone: bool) -> None:
-        """The neighbours of the sink report that it is gone, or that it is there."""
+        """Start the failover timer if the job's sink is `gone`, and cancel it otherwise."""
         if not gone:
             job.sink_lost_at = None
         elif job.sink_lost_at is None:
             job.sink_lost_at = now + LOST_NS * self._router.pace
 
     def is_switching(self, job: ActiveJob) -> bool:
-        """Whether another sink is being agreed on. Until then the job has not ended, even if all
-        its results were at the last one.
+        """Return whether a change of the job's sink is waiting to be committed and applied.
+
+        Until then the job must not complete, even if all of its results reached the old sink.
         """
         return self._replicator is not None and self._replicator.is_switching_sink(job)
 
     def propose_new_sink(self, job: ActiveJob, now: Instant) -> list[Effect]:
-        """The results are to go here, if a majority of the job's replicas agrees."""
+        """Make this node the job's sink if the old one is still gone; through Raft if
+        replicated.
+        """
         job.sink_lost_at = None
         if not self._is_gone(job.sink, now):
             return []
@@ -60,7 +65,11 @@ class SinkFailover:
         return self.switch_sink(job, self._me, now)
 
     def switch_sink(self, job: ActiveJob, sink: NodeId, now: Instant) -> list[Effect]:
-        """Results go there: finished ones at once; those that the last sink had are made again."""
+        """Redirect a job's results to `sink`.
+
+        Finished results are announced to it immediately, and the shards that had been delivered to
+        the lost sink are run again.
+        """
         job.switch_sink(sink)
         job.place_at = now
         effects: list[Effect] = [self._store.keep_job(job)]
@@ -72,5 +81,5 @@ class SinkFailover:
         return effects
 
     def _is_gone(self, sink: NodeId, now: Instant) -> bool:
-        """Suspected, and out of reach: a suspect alone may be there all the same."""
+        """Return whether the sink is both suspected and unreachable; a suspect may be alive."""
         return sink in self._router.suspects and self._router.predict(self._me, sink, now) is None

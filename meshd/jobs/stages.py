@@ -1,8 +1,9 @@
-"""Which shards of a job can be placed and started, and with which inputs.
+"""Dependencies between a job's shards: which can be placed or started, and with which inputs.
 
-An output that other shards take stays with its holder, under its lease, and is fetched from there;
-the leader of the job passes on its name alone. It is given up when all that take it are delivered.
-Parts of pipelines (`gangs`) are placed before their inputs exist, and begin when these do.
+An intermediate output stays on the node that produced it, under that node's lease, and its
+consumers fetch it from there. The coordinator passes on only its CID and location. It is released
+once all of its consumers are delivered. The shards of a pipeline (see `gangs`) are placed before
+their inputs exist, and start when the inputs do.
 """
 
 from __future__ import annotations
@@ -23,29 +24,30 @@ from protocols.jobspec import CPU, NO_OPTIONS, JobSpec, RunOptions, ShardSpec, S
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 SHIFT_MIN_NS = SECOND
-"""Holders of a pipeline get word of another start if that is so much earlier or later."""
+"""Smallest change in a pipeline shard's expected start time of which its holder is notified."""
 
 INPUT_ERRORS = (
     *("blob-missing", "fetch-timeout", "fetches-full"),
     *("size-changed", "piece-length", "hash-mismatch"),
 )
-"""Codes of a shard that could not get its inputs: no fault of its own."""
+"""The error codes which mean that a shard could not fetch an input, not that its program failed."""
 
 # --- placing --------------------------------------------------------------------------------------
 
 
 def rows_to_place(job: ActiveJob) -> list[int]:
-    """Rows to find nodes for: their inputs exist, or they are part of a pipeline; their output is
-    still needed, and no node is looked for yet. Of each shard one at a time: its copies go to other
-    nodes.
+    """Return the waiting rows for which the broker should find nodes now.
 
-    A shard that was lost with its output while all that take it are at work is not made again yet.
+    A row qualifies if its inputs exist or it is part of a pipeline, its output is still needed, and
+    it is not already being placed. Only one row per shard is returned at a time, so that
+    verification copies go to different nodes. A lost intermediate output is not recomputed while
+    all of its consumers are already running.
     """
     waiting = [number for number in sorted(job.waiting) if _is_open(job, number)]
     if job.staged:
         needed: set[int] = set()
         for shard in sorted({job.shard_of(number) for number in waiting}, reverse=True):
-            consumers = job.consumers[shard]  # they come after it
+            consumers = job.consumers[shard]  # Consumers have higher numbers, so were seen first.
             if not consumers or any(c in needed or _lacks_input(job, c) for c in consumers):
                 needed.add(shard)
         ready = {shard for shard in needed if shard in job.gangs or has_inputs(job, shard)}
@@ -57,7 +59,7 @@ def rows_to_place(job: ActiveJob) -> list[int]:
 
 
 def by_work(job: ActiveJob, numbers: list[int]) -> list[tuple[JobSpec | StageSpec, list[int]]]:
-    """Rows by the work that they run, as `grouped` has it."""
+    """Group rows for placement as `gangs.grouped` does, and pair each group with its program."""
     spec = job.row.spec
     runs = {number: job.shard_of(number) for number in numbers}
     groups = grouped(spec, job.gangs, runs)
@@ -65,15 +67,17 @@ def by_work(job: ActiveJob, numbers: list[int]) -> list[tuple[JobSpec | StageSpe
 
 
 def refused(job: ActiveJob, number: int) -> tuple[NodeId, ...]:
-    """Nodes that are not to have a row: those that declined it, or run the same shard."""
+    """Return the nodes that must not get a row: they declined it, or hold a copy of its shard."""
     others = (job.shards[i] for i in job.copies[job.shard_of(number)] if i != number)
     same = (row.holder for row in others if row.holder is not None)
     return tuple(dict.fromkeys((*job.watches[number].declined, *same)))
 
 
 def may_start(job: ActiveJob, number: int) -> bool:
-    """Whether a row still waits, and its inputs still exist, now that there is a node for it. A
-    part of a pipeline can wait with its holder.
+    """Return whether a row can still be offered, now that a node has been chosen for it.
+
+    It must still be waiting, and its inputs must still exist unless it is part of a pipeline, whose
+    shards can wait for their inputs on their nodes.
     """
     if job.shards[number].phase is not Phase.WAITING:
         return False
@@ -81,8 +85,10 @@ def may_start(job: ActiveJob, number: int) -> bool:
 
 
 def may_begin(job: ActiveJob, number: int) -> bool:
-    """Whether a shard that has a node can run there: the first of a pipeline when all parts have
-    theirs, any other one when its inputs exist.
+    """Return whether a shard that has a node can start running.
+
+    A shard that takes other shards' outputs needs those to exist. The first shard of a pipeline
+    needs all other shards of the pipeline to have been accepted by their nodes.
     """
     if job.spec_of(number).takes:
         return has_inputs(job, job.shard_of(number))
@@ -90,16 +96,17 @@ def may_begin(job: ActiveJob, number: int) -> bool:
 
 
 def has_inputs(job: ActiveJob, shard: int) -> bool:
+    """Return whether every shard that this shard depends on has an accepted output."""
     return all(producer in job.outputs for producer in job.row.spec.shards[shard].takes)
 
 
 def _is_open(job: ActiveJob, number: int) -> bool:
-    """Whether a row has no node yet, and its shard no output."""
+    """Return whether a row is not being placed and its shard has no accepted output yet."""
     return number not in job.being_placed and job.shard_of(number) not in job.outputs
 
 
 def _lacks_input(job: ActiveJob, shard: int) -> bool:
-    """Whether a shard has a node, or is about to, but not its inputs."""
+    """Return whether a shard is being placed, or is waiting on its node for its inputs."""
     return job.watches[shard].awaiting_input or shard in job.being_placed
 
 
@@ -109,7 +116,13 @@ def _lacks_input(job: ActiveJob, shard: int) -> bool:
 def offer_of(
     job: ActiveJob, number: int, home: NodeId, lease_ns: Duration, guardians: Members, now: Instant
 ) -> Offer:
-    """The offer of a row by its leader, `home`, which has the files of the job."""
+    """Build the `Offer` message for row `number` of a job.
+
+    Args:
+        home: The job's current leader, from which the job's files can be fetched.
+        lease_ns: The duration of the offered lease.
+        guardians: The nodes with which the holder renews its lease if the leader is lost.
+    """
     spec = job.row.spec
     shard = job.spec_of(number)
     own = job.shard_of(number)
@@ -154,14 +167,14 @@ def _options(spec: JobSpec, shard: ShardSpec) -> RunOptions | None:
 
 
 def consumed_inputs(job: ActiveJob, number: int) -> tuple[Input, ...]:
-    """Outputs of other shards that a row takes, as far as they exist, with their holders."""
+    """Return the existing outputs of other shards that a row consumes, each with its holder."""
     producers = job.spec_of(number).takes
     rows = [row for shard in producers if (row := job.result_of(shard)) is not None]
     return tuple(Input(row.output, row.holder) for row in rows if row.output and row.holder)
 
 
 def pushed(job: ActiveJob, number: int, node: NodeId) -> list[Effect]:
-    """Small files that a row needs are sent ahead of its offer."""
+    """Return effects that push a row's small files to `node` ahead of the offer."""
     shard = job.spec_of(number)
     work = job.row.spec.work(shard)
     files = (work.model, job.shards[number].saved, shard.input, *(file.cid for file in work.files))
@@ -172,24 +185,28 @@ def pushed(job: ActiveJob, number: int, node: NodeId) -> list[Effect]:
 
 
 def wait_ns(job: ActiveJob, number: int, now: Instant) -> Duration:
-    """How long a part of a pipeline is expected to wait for its inputs."""
+    """Return how much longer a pipeline shard is expected to wait for its inputs."""
     return min(max(0, job.watches[number].begins_at - now), WORK_NS_MAX)
 
 
 def is_gang_placed(job: ActiveJob, number: int) -> bool:
-    """Whether all other parts of a shard's pipeline have their nodes."""
+    """Return whether nodes have accepted all other shards of this shard's pipeline."""
     others = job.gangs.get(number, ())
     return all(job.shards[i].phase not in UNPLACED for i in others if i != number)
 
 
 def has_gang_begun(job: ActiveJob, gang: tuple[int, ...]) -> bool:
-    """Whether any part of a pipeline works, or has an output that is still needed."""
+    """Return whether any shard of a pipeline is running or holds an output still needed."""
     return any(job.shards[i].phase not in IDLE and not job.watches[i].awaiting_input for i in gang)
 
 
 def shift_followers(job: ActiveJob, number: int, now: Instant) -> list[int]:
-    """A part of a pipeline begins now. Those behind it are expected as much later, or earlier, as
-    this one was; they are returned if their holders should know. Before revision 2.
+    """Shift the expected starts of later pipeline shards by how late or early this one started.
+
+    This is the behaviour before revision 2, which uses `expect_followers` instead.
+
+    Returns:
+        The later shards whose holders must be notified.
     """
     late_ns = now - job.watches[number].begins_at
     if abs(late_ns) < SHIFT_MIN_NS:
@@ -201,26 +218,33 @@ def shift_followers(job: ActiveJob, number: int, now: Instant) -> list[int]:
 
 
 def expect_followers(job: ActiveJob, number: int, now: Instant) -> list[int]:
-    """A part of a pipeline has its inputs. Those behind it are expected at the earliest, and are
-    returned if their holders should know: a slot that is kept too late goes to other work.
+    """Update the expected starts of later pipeline shards, now that this shard has its inputs.
+
+    Each is set to the earliest possible time, because a slot that is reserved too late would be
+    given to other work.
+
+    Returns:
+        The later shards whose holders must be notified.
     """
-    told = []
+    to_notify = []
     at = now
     for before, follower in pairwise(i for i in job.gangs[number] if i >= number):
         watch = job.watches[follower]
         at = at + job.watches[before].work_ns
         if watch.awaiting_input and abs(at - watch.begins_at) >= SHIFT_MIN_NS:
             watch.begins_at = at
-            told += [follower] if job.shards[follower].phase is Phase.HELD else []
-    return told
+            to_notify += [follower] if job.shards[follower].phase is Phase.HELD else []
+    return to_notify
 
 
 # --- deliveries -----------------------------------------------------------------------------------
 
 
 def releasable_rows(job: ActiveJob, shard: int) -> list[int]:
-    """Rows that are needed no more once the output of this shard is delivered: its own and its
-    copies, and those of the shards whose outputs it was the last to take.
+    """Return the rows that are no longer needed once this shard's output is delivered.
+
+    They are the shard's own row and copies and, transitively, those of every shard whose output has
+    no undelivered consumer left.
     """
     done = {shard: None}
     queue = [shard]
@@ -235,7 +259,7 @@ def releasable_rows(job: ActiveJob, shard: int) -> list[int]:
 
 
 def is_last(job: ActiveJob, shard: int) -> bool:
-    """Whether nothing is left to deliver once the output of this shard is."""
+    """Return whether delivering this shard's output completes the job."""
     return job.count[Phase.DELIVERED] + len(releasable_rows(job, shard)) == len(job.shards)
 
 

@@ -1,6 +1,7 @@
-"""Jobs and shards as records: their phases, the legal moves between them, and their rows on disk.
+"""The persistent records of jobs, shards and results, and the state machine of a shard.
 
-`JobRow`, `ShardRow` and `ResultRow` are persisted; `JobView` is what a node tells of a job.
+`JobRow`, `ShardRow` and `ResultRow` are stored on disk. `JobView` is the read-only snapshot that a
+node returns to status queries.
 """
 
 from __future__ import annotations
@@ -20,15 +21,28 @@ from protocols.sketch import Sketch
 from protocols.types import Cid, Duration, JobId, NodeId
 
 JOB_ROW = "job/"
+"""Prefix of the storage key of a `JobRow`. The job id follows it."""
+
 SHARD_ROW = "shard/"
+"""Prefix of the storage key of a `ShardRow`. The job id and the row number follow it."""
+
 RESULT_ROW = "result/"
+"""Prefix of the storage key of a `ResultRow`. The job id and the shard number follow it."""
 
 Tally: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
-"""Rows come from other nodes too: with this bound, counting on cannot overflow 64 bits."""
+"""A counter that is bounded so that incrementing it cannot overflow 64 bits.
+
+The bound is checked on decoding, because rows also arrive from other nodes.
+"""
 
 
 class Phase(StrEnum):
-    """Where a shard stands, as the node that leads its job sees it."""
+    """The progress of a shard, as seen by its job's coordinator.
+
+    A shard is WAITING for a node, OFFERED to one, HELD once that node has accepted it, FINISHED
+    when the node has an output, and DELIVERED when the sink has stored the output or no other shard
+    needs it any more.
+    """
 
     WAITING = "waiting"
     OFFERED = "offered"
@@ -38,34 +52,37 @@ class Phase(StrEnum):
 
 
 MOVES: dict[Phase, tuple[Phase, ...]] = {
-    # A shard that others take is over when they are, wherever it stands itself.
+    # An intermediate shard counts as delivered once its consumers are, whatever its own phase.
     Phase.WAITING: (Phase.OFFERED, Phase.DELIVERED),
     Phase.OFFERED: (Phase.HELD, Phase.FINISHED, Phase.WAITING, Phase.DELIVERED),
     Phase.HELD: (Phase.FINISHED, Phase.WAITING, Phase.DELIVERED),
     Phase.FINISHED: (Phase.DELIVERED, Phase.WAITING),
-    # Only where its sink is lost for good, with the result.
+    # This happens only when the sink is permanently lost, and the result with it.
     Phase.DELIVERED: (Phase.WAITING,),
 }
+"""The legal transitions of a shard: the phases that may follow each phase."""
 
 
 IDLE = (Phase.WAITING, Phase.DELIVERED)
-"""Phases in which no node works on a shard."""
+"""The phases in which no node has a lease on the shard."""
 
 UNPLACED = (Phase.WAITING, Phase.OFFERED)
-"""Phases in which no node has accepted the shard."""
+"""The phases in which no node has accepted the shard yet."""
 
 
 class JobStatus(StrEnum):
+    """Whether a job is still running and, if not, how it ended."""
+
     RUNNING = "running"
     COMPLETED = "completed"
     FAILED = "failed"
     CANCELLED = "cancelled"
     UNKNOWN = "unknown"
-    """Too many nodes that kept its record are lost: its end is not known."""
+    """The job's Raft group lost its quorum, so the outcome of the job cannot be determined."""
 
 
 class JobRow(msgspec.Struct, frozen=True, array_like=True):
-    """What must survive a restart of the node that leads the job."""
+    """The persistent record of a job, which survives a restart of its coordinator."""
 
     spec: JobSpec
     submitted_at: Nanoseconds
@@ -73,15 +90,19 @@ class JobRow(msgspec.Struct, frozen=True, array_like=True):
     code: str = ""
     ended_at: Nanoseconds = 0
     copies: tuple[ShardIndex, ...] = ()
-    """Of each row beyond those of the specification, the shard that it runs once more."""
+    """The shard that each verification copy runs. The copies' rows follow those of the shards."""
     home: Node_ | None = None
-    """The node that accepted it, whichever leads it now."""
+    """The node to which the job was submitted. It does not change when another node takes over."""
     sinks: tuple[Node_, ...] = ()
-    """Later sinks, each since the one before it was lost for good."""
+    """The replacement sinks, in order, one for each sink that was lost. The last is current."""
 
 
 class ShardRow(msgspec.Struct, frozen=True, array_like=True):
-    """One shard's lease. Each offer has an epoch of its own: earlier holders are refused."""
+    """The persistent state of one shard or verification copy, including its lease.
+
+    Every offer increments `epoch`, which acts as a fencing token: messages from earlier holders
+    carry an older epoch and are rejected.
+    """
 
     phase: Phase = Phase.WAITING
     epoch: Tally = 0
@@ -89,99 +110,107 @@ class ShardRow(msgspec.Struct, frozen=True, array_like=True):
     output: Cid | None = None
     wall_ns: Nanoseconds = 0
     replaced: Tally = 0
+    """Number of times that the shard had to be reassigned after a node had accepted it."""
     failures: Tally = 0
+    """Number of runs of the shard that failed. `code` and `message` describe the latest."""
     code: str = ""
     message: str = ""
     receipt: SignedReceipt | None = None
     byte_hops: int = 0
-    """Bytes times hops that it took to bring the result to the sink."""
+    """Network cost of moving the result to the sink, in bytes multiplied by links crossed."""
     sketch: Sketch | None = None
-    """What its output is compared by, besides its hash; gone once it is delivered."""
+    """Numeric summary of the output, for comparison within a tolerance; cleared on delivery."""
     saved: Cid | None = None
-    """The newest checkpoint of its program, as a blob of this node."""
+    """CID of the shard's newest checkpoint in this node's blob store, or None if it has none."""
     saved_ns: Duration = 0
-    """How long it had run by then, in all."""
+    """Total run time that the shard had accumulated when its newest checkpoint was saved."""
     resumed_ns: Duration = 0
-    """How much of that its holder went on from."""
+    """Run time of the checkpoint that the current holder resumed from; 0 for a fresh start."""
 
     def to(self, phase: Phase, **changes: object) -> ShardRow:
-        """The same shard one legal move on."""
+        """Return a copy of the row in `phase`, with `changes` applied. The move must be legal."""
         assert phase in MOVES[self.phase], (self.phase, phase)
         return msgspec.structs.replace(self, phase=phase, **changes)
 
     def unassigned(self, replaced: int) -> ShardRow:
-        """The same shard without a holder, and without its output."""
+        """Return a copy of the row that waits for a node again, without a holder or an output."""
         made = {"output": None, "receipt": None, "byte_hops": 0, "sketch": None}
         return self.to(Phase.WAITING, holder=None, replaced=replaced, **made)
 
     def delivered(self, stored: ResultStored) -> ShardRow:
-        """The same shard with its result at its sink."""
+        """Return a copy of the row that is marked as delivered, with the output the sink stored."""
         made = {"output": stored.output, "byte_hops": stored.byte_hops}
         return self.to(Phase.DELIVERED, **made, sketch=None, saved=None, saved_ns=0)
 
 
 class ResultRow(LastFieldOptional, frozen=True):
-    """A result this node is the sink of."""
+    """The persistent record of one result that this node has stored as a job's sink."""
 
     output: Cid
     name: str
+    """The name of the job that produced the result."""
     shards: int
+    """Total number of results that the job produces."""
     scheduler: NodeId
-    """The node that accepted the job."""
+    """The node to which the job was submitted."""
     byte_hops: int = 0
-    """Bytes times hops that it took to bring it here."""
+    """Network cost of fetching the result, in bytes multiplied by links crossed."""
     kind: Kind | None = None
 
 
 @dataclass(frozen=True, slots=True)
 class ShardView:
-    """A row of a job: one of its shards, or a copy of one."""
+    """One row of a job in a status snapshot: a shard, or a verification copy of a shard."""
 
     index: int
     row: ShardRow
     shard: int
-    """What it runs."""
+    """The shard that this row runs. It equals `index` unless the row is a verification copy."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobView:
-    """A job as a node knows it now."""
+    """An immutable snapshot of a job, as far as this node knows it."""
 
     job: JobId
     row: JobRow
     sink: NodeId
     rows: tuple[ShardRow, ...]
-    """Of its shards, then of their copies."""
+    """The rows of the job's shards, followed by those of their verification copies."""
     unplaceable: bool = False
-    """There was no node for some of its shards when it was placed last."""
+    """Whether the latest placement attempt found no node for at least one shard."""
 
     @property
     def shards(self) -> tuple[ShardView, ...]:
-        """Its rows, each with the shard it runs. Made on demand: there may be thousands."""
+        """Every row paired with the shard that it runs; built on demand, as there may be
+        thousands.
+        """
         runs = (*range(self.size), *self.row.copies)
         return tuple(ShardView(i, row, runs[i]) for i, row in enumerate(self.rows))
 
     @property
     def size(self) -> int:
-        """The shards of its specification, without their copies."""
+        """Number of shards in the job specification, not counting verification copies."""
         return len(self.row.spec.shards)
 
     def count(self, phase: Phase) -> int:
-        """Shards in this phase, without copies."""
+        """Return the number of shards in `phase`, not counting verification copies."""
         return sum(row.phase is phase for row in self.rows[: self.size])
 
     @property
     def results(self) -> int:
+        """Number of final results that the job produces."""
         return len(self.result_shards)
 
     @property
     def result_shards(self) -> list[int]:
-        """Shards whose outputs are results: those that no other shard takes."""
+        """The shards whose output is a final result, that is, not an input of another shard."""
         taken = {taken for shard in self.row.spec.shards for taken in shard.takes}
         return [shard for shard in range(self.size) if shard not in taken]
 
     @property
     def replaced(self) -> int:
+        """Total number of times that an accepted shard of this job had to be reassigned."""
         return sum(row.replaced for row in self.rows)
 
 
@@ -192,7 +221,11 @@ job_specs: msgspec.msgpack.Decoder[JobSpec] = msgspec.msgpack.Decoder(JobSpec)
 
 
 def read_job_row(data: bytes) -> JobRow:
-    """A job that refers only to shards and stages that it has. Raises one of `UNREADABLE`."""
+    """Decode a job row, and check that it refers only to shards and stages that exist.
+
+    Raises:
+        Exception: One of `protocols.errors.UNREADABLE` if the row is malformed or inconsistent.
+    """
     row = job_rows.decode(data)
     for index, shard in enumerate(row.spec.shards):
         if shard.stage > len(row.spec.stages) or any(taken >= index for taken in shard.takes):
@@ -203,7 +236,11 @@ def read_job_row(data: bytes) -> JobRow:
 
 
 def read_shard_row(data: bytes) -> ShardRow:
-    """A shard whose receipt can be read too. Raises one of `UNREADABLE`."""
+    """Decode a shard row, and check that its receipt, if it has one, can be decoded too.
+
+    Raises:
+        Exception: One of `protocols.errors.UNREADABLE` if the row or its receipt is malformed.
+    """
     row = shard_rows.decode(data)
     if row.receipt is not None:
         read_receipt(row.receipt)

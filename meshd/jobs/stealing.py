@@ -1,6 +1,7 @@
-"""Work stealing: a node with nothing to do asks one with a long queue for a shard.
+"""Work stealing, in which an idle node asks a node with a long queue for one of its shards.
 
-The busy node only proposes. The scheduler of the shard decides, since it alone grants leases.
+The busy node (the victim) only proposes the move. The shard's coordinator makes the decision,
+because only the coordinator grants leases.
 """
 
 from __future__ import annotations
@@ -15,14 +16,17 @@ from protocols.job import Steal, Yield
 from protocols.types import MILLISECOND, Duration, Instant, NodeId
 
 VICTIMS_MAX = 40
-"""The nearest nodes, whose beacons are compared."""
+"""Number of nearest nodes whose queues an idle node compares when it looks for work to steal."""
 
 WAIT_MIN_NS = 250 * MILLISECOND
-"""Beyond a round trip: a shorter queue is gone before the shard arrives."""
+"""Minimum queue wait, on top of the round-trip time, that makes a node worth stealing from.
+
+A shorter queue would have drained by the time that the stolen shard arrived.
+"""
 
 
 class WorkStealing:
-    """Both sides: the idle node's and the busy one's."""
+    """Implements both sides of work stealing: asking for a shard, and offering to give one up."""
 
     def __init__(self, me: NodeId, loads: LoadTable, runner: ShardRunner, pace: int = 1) -> None:
         self._me = me
@@ -31,7 +35,7 @@ class WorkStealing:
         self._messenger = JobMessenger(me, "t", pace)
 
     def maybe_steal(self, now: Instant) -> list[Effect]:
-        """Work has ended here. If nothing waits, ask the node whose queue is worth the trip."""
+        """Ask the best victim for a shard if this node has a free slot and nothing queued."""
         schedule = self._runner.schedule
         policy = self._runner.policy
         if schedule.waiting or schedule.running >= schedule.slots or not policy.remote:
@@ -47,7 +51,7 @@ class WorkStealing:
         return [] if victim is None else [self._messenger.send(victim, steal, now)]
 
     def on_steal(self, thief: NodeId, steal: Steal, now: Instant) -> list[Effect]:
-        """Propose the shard that gains most on the idle node, if one does."""
+        """Ask a coordinator to move the queued shard that would gain most on `thief`, if any."""
         trip_ns = self._loads.trip_ns(thief, now)
         held = self._runner.held
         lease = self._runner.schedule.stealable(
@@ -59,7 +63,14 @@ class WorkStealing:
 
 
 def choose_victim(queues: Iterable[tuple[NodeId, Duration, Duration]]) -> NodeId | None:
-    """Of (node, published wait, one-way delay) the node whose shards gain most by moving."""
+    """Return the node whose queue wait most exceeds its round-trip time.
+
+    Args:
+        queues: The (node, queue wait from its beacon, one-way delay) of each candidate.
+
+    Returns:
+        The node, or None if no candidate's gain is more than `WAIT_MIN_NS`.
+    """
     best = None
     gain_ns = WAIT_MIN_NS
     for node, wait_ns, to_ns in queues:

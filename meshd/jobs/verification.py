@@ -1,7 +1,8 @@
-"""How many copies of a shard run, and which of their outputs counts.
+"""Result verification by redundant execution: how many copies of a shard run, and which one wins.
 
-Radiation flips bits, and a node may lie: an output counts when enough nodes have the same.
-Where nodes are few, one runs a shard again, but all its runs are one voice.
+Radiation can flip bits and a node can lie, so an output is accepted only when enough different
+nodes produce it. In a small mesh a node may run the same shard more than once, but it counts only
+once towards any output.
 """
 
 from __future__ import annotations
@@ -18,44 +19,62 @@ from protocols.types import Cid, NodeId
 
 @dataclass(frozen=True, slots=True)
 class VotingRule:
-    """`copies` run at first, `agree` different nodes must agree; `most` are tried in all."""
+    """The parameters of the vote that verifies one shard's output."""
 
     copies: int
+    """Number of runs of the shard that are started initially."""
     agree: int
+    """Number of different nodes that must produce the same output for it to be accepted."""
     most: int
+    """Maximum total number of runs, after which the job fails with "no-agreement"."""
 
     @property
     def most_before_revision_2(self) -> int:
+        """The lower limit on runs that applied before revision 2, kept to replay old recordings."""
         return 5 if self.copies == 2 else 2 * self.copies
 
 
-RUNS_PER_VOICE_MAX = 8
+RUNS_PER_VOTE_MAX = 8
+"""Maximum number of runs of a shard for each vote that its output needs to be accepted."""
 
 SINGLE = VotingRule(1, 1, 1)
-DUPLICATE = VotingRule(2, 2, 2 * RUNS_PER_VOICE_MAX)
-"""Two copies, and where they differ more of them until two nodes agree."""
+"""The voting rule for a shard that is not verified: one run, whose output is accepted."""
+
+DUPLICATE = VotingRule(2, 2, 2 * RUNS_PER_VOTE_MAX)
+"""The voting rule that starts two runs, and adds more until two different nodes agree."""
 
 
 def rule_of(verify: str) -> VotingRule:
-    """The rule of a job's `verify`. With "spot" it is that of the shards that are drawn."""
+    """Return the voting rule for a job's `verify` setting.
+
+    For "spot", this is the rule for the shards that are sampled for checking.
+    """
     kind, _, value = verify.partition(":")
     if kind == "vote":
         voters = int(value)
-        return VotingRule(voters, voters // 2 + 1, (voters // 2 + 1) * RUNS_PER_VOICE_MAX)
+        return VotingRule(voters, voters // 2 + 1, (voters // 2 + 1) * RUNS_PER_VOTE_MAX)
     return SINGLE if kind == "none" else DUPLICATE
 
 
 def sample_copies(verify: str, shards: int, rng: Random) -> tuple[int, ...]:
-    """The shard of each copy beyond the first. A holder cannot tell whether it is checked."""
+    """Choose the verification copies of a job, and return the shard that each copy runs.
+
+    With "spot:P", each shard is sampled with probability P. A node that runs a shard cannot tell
+    whether it was sampled.
+
+    Args:
+        verify: The job's `verify` setting: "none", "dup", "vote:N" or "spot:P".
+        shards: The number of shards in the job.
+    """
     kind, _, value = verify.partition(":")
     share = float(value) if kind == "spot" else 1.0
     extra = rule_of(verify).copies - 1
-    drawn = [shard for shard in range(shards) if extra and (share >= 1 or rng.random() < share)]
-    return tuple(shard for shard in drawn for _ in range(extra))
+    sampled = [shard for shard in range(shards) if extra and (share >= 1 or rng.random() < share)]
+    return tuple(shard for shard in sampled for _ in range(extra))
 
 
 class CopyOutput(Protocol):
-    """The output of one copy."""
+    """The result of one run of a shard, as far as voting needs it: node, output and sketch."""
 
     @property
     def holder(self) -> NodeId | None: ...
@@ -66,7 +85,7 @@ class CopyOutput(Protocol):
 
 
 def outputs_match(one: CopyOutput, other: CopyOutput, tolerance: float) -> bool:
-    """Whether they are the same bytes, or numbers as near to each other as the job asks."""
+    """Return whether two outputs are identical, or their sketches agree within `tolerance`."""
     if one.output == other.output:
         return True
     if not tolerance or one.sketch is None or other.sketch is None:
@@ -75,31 +94,32 @@ def outputs_match(one: CopyOutput, other: CopyOutput, tolerance: float) -> bool:
 
 
 def majority_output(made: Sequence[CopyOutput], agree: int, tolerance: float = 0.0) -> Cid | None:
-    """The output with which so many different nodes agree; None while there is none.
+    """Return the output on which at least `agree` different nodes agree, or None.
 
-    Of several the one with which most agree, then the lowest hash.
+    If several outputs qualify, the one with the most votes wins, and then the lowest CID.
     """
-    counts = {copy.output: len(voices_for(copy, made, tolerance)) for copy in made}
+    counts = {copy.output: len(agreeing_nodes(copy, made, tolerance)) for copy in made}
     best = min(counts, key=lambda cid: (-counts[cid], cid or ""), default=None)
     return best if best is not None and counts[best] >= agree else None
 
 
-def voices_for(
+def agreeing_nodes(
     copy: CopyOutput, made: Sequence[CopyOutput], tolerance: float
 ) -> set[NodeId | None]:
-    """The nodes that have put out the same, in any of their runs."""
+    """Return the nodes that produced an output matching that of `copy` in any of their runs."""
     return {other.holder for other in made if outputs_match(copy, other, tolerance)}
 
 
 def nodes_to_ask_again(made: Sequence[CopyOutput], tolerance: float) -> list[NodeId]:
-    """Those whose next run may bring an agreement, the most promising first.
+    """Return the nodes whose rerun of a shard could break a tie, the most promising first.
 
-    Upsets hardly repeat. So a node that has given one answer twice has nothing new to say, right or
-    wrong, and one that another node agrees with is probably right already.
+    Radiation upsets rarely repeat. A node that has given the same answer twice is therefore left
+    out, because it would give that answer again, right or wrong. A node that already agrees with
+    another is probably right, and comes last.
     """
     ranks = {}
     for node in dict.fromkeys(copy.holder for copy in made):
         own = [copy for copy in made if copy.holder == node]
         if node and not any(outputs_match(*pair, tolerance) for pair in combinations(own, 2)):
-            ranks[node] = max(len(voices_for(copy, made, tolerance)) for copy in own), len(own)
+            ranks[node] = max(len(agreeing_nodes(copy, made, tolerance)) for copy in own), len(own)
     return sorted(ranks, key=ranks.__getitem__)

@@ -1,6 +1,7 @@
-"""Raft for one record, which several nodes keep so that it outlives any of them.
+"""Raft consensus for a single record, which several nodes replicate so that it survives failures.
 
-Read `raft` first: `RaftNode` is one node's copy. `state` has what is on its disk and what a call
-returns, `leader` what a leader knows of each follower, and `reconfiguration` replaces lost members.
-What the rows mean is decided in `meshd.jobs`, which keeps one group for each job.
+Start with `raft`, whose `RaftNode` is one member of a Raft group. `state` defines what a member
+persists and what its methods return, `leader` tracks the progress of each follower, and
+`reconfiguration` replaces failed members. The rows of the record are opaque here: `meshd.jobs`
+defines their meaning and runs one Raft group for each job.
 """

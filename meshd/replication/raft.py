@@ -1,16 +1,20 @@
-"""Raft for the record of one job: rows that count once a majority of its members has them.
+"""Raft consensus for the record of one job, which is a set of write-once rows.
 
-`RaftNode` is one member's copy. The rules are Raft's (Ongaro and Ousterhout 2014), applied to one
-versioned state in place of a log: each state is numbered (term, version) and replaces the one
-before, and a follower is sent the rows that have changed.
+`RaftNode` is one member of the group. It follows Raft (Ongaro and Ousterhout 2014), but replicates
+a single versioned state instead of a log. Each state is numbered (term, version) and replaces the
+previous one, and a follower is sent only the rows that have changed. A state is committed once a
+quorum (a majority of the members) has it on disk.
 
-- A candidate asks for pre-votes first (`trial`), so that a node that was cut off deposes nobody.
-- A new leader writes a state of its own term; what it found counts once that is committed (5.4.2).
-- Members change by joint consensus (6). A node joins as a learner, until it has all rows and blobs.
-- Timeouts include the trip that the contact plan predicts: a planned gap starts no election.
+- Elections use PreVote, so a node that rejoins after a partition cannot depose a healthy leader.
+- A new leader first writes a state in its own term. The rows that it inherited are committed only
+  together with that state (section 5.4.2 of the paper).
+- Membership changes use joint consensus (section 6). A new node is a non-voting learner until it
+  has all of the job's rows and blobs.
+- Timeouts include the delay that the contact plan predicts, so a planned gap in connectivity does
+  not trigger an election.
 
-Each call takes the time and returns a `RaftOutput`: rows for the disk, then messages that may leave
-once these are written. Which nodes should be members is decided in `reconfiguration`.
+The code is sans-I/O. Methods take the current time and return a `RaftOutput`, whose rows the caller
+must persist before it sends the messages. `reconfiguration` decides which nodes should be members.
 """
 
 from __future__ import annotations
@@ -40,38 +44,55 @@ from protocols.guard import (
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant, JobId, NodeId
 
 ELECTION_TIMEOUT_NS = 6 * SECOND
-"""How long a leader may be silent, beyond the predicted trip, before a follower stands."""
+"""Time without a heartbeat, on top of the predicted delay, before a follower starts an election."""
 
 STAGGER_NS = 700 * MILLISECOND
-"""Each member waits so much longer than the one ranked before it: candidates seldom collide."""
+"""Extra election timeout for each position of a member in the sorted list of voters.
+
+Staggered timeouts make split votes rare, as randomised timeouts do in standard Raft.
+"""
 
 CATCH_UP_NS = MINUTE
-"""How long a learner may take to get the job's blobs."""
+"""Time that a learner is given to fetch the job's blobs before the leader invites another node."""
 
 LEARNER_NS = 30 * SECOND
-"""A learner that hears nothing for so much longer than a follower would forgets the job."""
+"""Time after its election timeout at which a learner that hears from no leader deletes the job."""
 
 HEAD_KEY = ""
-"""The key of the hard state on disk, among those of the rows."""
+"""The reserved row key under which the `HardState` is persisted alongside the job's rows."""
 
 TripTime = Callable[[NodeId, Instant], Duration]
-"""How long a message from here to a node takes that leaves then, waits for contacts included."""
+"""A function that predicts the one-way delay to a node for a message sent at a given time.
+
+The delay includes any time spent waiting for a contact.
+"""
 
 RowCheck = Callable[[Mapping[str, bytes], Mapping[str, bytes]], dict[str, str]]
-"""(rows held, rows to add) -> why some cannot be used, by key."""
+"""A function that validates received rows before a follower stores them.
+
+It takes the rows already stored and the new rows, and returns the reason why each invalid row is
+rejected, by key.
+"""
 
 
 @dataclass(slots=True)
 class Candidacy:
-    """An attempt to lead a term: pre-votes first (`trial`), then votes."""
+    """One round of a Raft election, as the candidate sees it: the PreVote or the real vote."""
 
     term: int
-    trial: bool = True
-    backers: set[NodeId] = field(default_factory=set)
+    is_pre_vote: bool = True
+    """Whether this is the PreVote round, in which no node changes its term or its vote."""
+    votes: set[NodeId] = field(default_factory=set)
+    """The other nodes that have granted their vote in this round."""
 
 
 class RaftNode:
-    """One member, or learner, of the group that keeps a job's record."""
+    """One voting member or learner of the Raft group that replicates a job's record.
+
+    Args:
+        trip_ns: Predicts the one-way delay to another node, which is added to every timeout.
+        check: Validates rows from the leader before they are stored. Accepts all by default.
+    """
 
     def __init__(
         self, me: NodeId, job: JobId, trip_ns: TripTime, check: RowCheck = lambda held, new: {}
@@ -83,24 +104,24 @@ class RaftNode:
         self.hard_state = HardState()
         self.rows: dict[str, bytes] = {}
         self.has_blobs = False
-        """The job's blobs are here. A node without them does not lead."""
+        """Whether this node stores all of the job's files. Without them it cannot be elected."""
         self._partial = PartialState()
         self._election_at: Instant = 0
-        """When the silence of the leader is too long."""
+        """Time at which the election timeout expires, unless the leader is heard from first."""
         self._candidacy: Candidacy | None = None
         self._newest_term = 0
-        """The newest term that any voter named."""
+        """The highest term reported in any vote reply."""
         self._leader: LeaderState | None = None
-        """None unless this node leads. The fields below are the leader's too."""
+        """The leader's state, or None on a follower. Only a leader uses the fields below."""
         self._pending: dict[str, bytes] = {}
-        """Rows of the next state: they gather while one is being committed."""
+        """Proposed rows that are batched into the next state while the current one commits."""
         self._next_members: tuple[NodeId, ...] = ()
-        """Members from the next state on; empty: no change."""
+        """The requested new membership, or an empty tuple if no change is pending."""
         self._learners: tuple[NodeId, ...] = ()
         self._removed: tuple[NodeId, ...] = ()
-        """Members no more, once the state here is committed."""
+        """Former members, which are notified of their removal once the current state commits."""
 
-    # --- its state ------------------------------------------------------------------------------
+    # --- queries --------------------------------------------------------------------------------
 
     @property
     def is_leader(self) -> bool:
@@ -108,42 +129,46 @@ class RaftNode:
 
     @property
     def is_committed(self) -> bool:
-        """A majority is known to have the state that is here."""
+        """Whether this node knows that a quorum has stored the state that it holds."""
         return self.hard_state.settled == self.hard_state.held.version > 0
 
     @property
     def is_job_ended(self) -> bool:
-        """The job has ended, and nothing can change that."""
+        """Whether the row that ends the job is committed, which makes the record final."""
         return END_KEY in self.rows and self.is_committed
 
     @property
     def has_committed_in_term(self) -> bool:
-        """This node leads, and a majority has a state of its term, if not the newest."""
+        """Whether this node is the leader and has committed at least one state in its term."""
         return self._leader is not None and self.hard_state.settled >= self._leader.first
 
     @property
     def is_membership_committed(self) -> bool:
-        """A majority of the present members has a state that names them."""
+        """Whether this node is the leader and has committed the current membership.
+
+        It is False during joint consensus.
+        """
         formed = self._leader is not None and self.hard_state.settled >= self._leader.formed
         return formed and self.has_committed_in_term and not self.hard_state.before
 
     @property
     def do_all_have_blobs(self) -> bool:
+        """Whether every follower has reported to this leader that it stores the job's files."""
         return all(progress.has_blobs for progress in self._followers.values())
 
     @property
     def others(self) -> tuple[NodeId, ...]:
-        """Members and learners beside this node."""
+        """All voting members and learners except this node."""
         nodes = dict.fromkeys((*self.hard_state.voters, *self._learners))
         return tuple(node for node in nodes if node != self.me)
 
     @property
     def pending_rows(self) -> dict[str, bytes]:
-        """The rows here, and those of the next state."""
+        """The stored rows together with the proposed rows that wait for the next state."""
         return self.rows | self._pending
 
     def committed_rows(self, known: Container[str]) -> dict[str, bytes]:
-        """Rows that a majority has, without those known."""
+        """Return the committed rows whose keys are not in `known`. Only valid on the leader."""
         assert self._leader is not None
         changed = self._leader.changed
         settled = self.hard_state.settled
@@ -151,17 +176,17 @@ class RaftNode:
         return {key: self.rows[key] for key in fresh}
 
     def caught_up_learners(self, now: Instant) -> tuple[NodeId, ...]:
-        """Learners that have all rows and blobs, and answer."""
+        """Return the learners that are responsive and have all of the job's rows and blobs."""
         if not self._learners or not any(
             progress.has_blobs for progress in self._followers.values()
         ):
-            return ()  # cheaper than to look which ones answer
+            return ()  # Skip the more expensive check of which learners are responsive.
         return tuple(
             node for node in self._responsive_learners(now) if self._followers[node].has_blobs
         )
 
     def active_learners(self, now: Instant) -> tuple[NodeId, ...]:
-        """Learners that answer, and have caught up or still have time to."""
+        """Return the responsive learners that have caught up or are within `CATCH_UP_NS`."""
         return tuple(
             node
             for node in self._responsive_learners(now)
@@ -169,7 +194,7 @@ class RaftNode:
         )
 
     def unresponsive(self, now: Instant, patience_ns: Duration) -> tuple[NodeId, ...]:
-        """Followers silent for longer than the plan and this patience explain."""
+        """Return the followers silent for longer than `patience_ns` plus the predicted RTT."""
         return tuple(
             node
             for node, progress in self._followers.items()
@@ -178,6 +203,7 @@ class RaftNode:
         )
 
     def next_deadline(self) -> Instant | None:
+        """Return the time at which `wake` must next be called, or None if no timer is running."""
         if self._leader is not None:
             if self.is_job_ended and self._leader.all_committed(self.hard_state):
                 return None
@@ -189,7 +215,7 @@ class RaftNode:
             return self._election_at + LEARNER_NS
         return self._election_at
 
-    # --- what its node asks for -----------------------------------------------------------------
+    # --- commands from the local node -----------------------------------------------------------
 
     def bootstrap(
         self,
@@ -198,7 +224,13 @@ class RaftNode:
         now: Instant,
         others: tuple[NodeId, ...] = (),
     ) -> RaftOutput:
-        """Begin the record of a new job, with these other members."""
+        """Create the Raft group of a new job, with this node as the leader of term 1.
+
+        Args:
+            rows: The initial rows of the record.
+            ends_at: The job's deadline.
+            others: Nodes that are voting members from the start, without being learners first.
+        """
         output = RaftOutput()
         self.hard_state = HardState(
             term=1,
@@ -214,7 +246,11 @@ class RaftNode:
         return output
 
     def restore(self, hard_state: HardState, rows: dict[str, bytes], now: Instant) -> None:
-        """Take up the record from disk. A leader leads on: its states are on its disk."""
+        """Load the persisted record after a restart.
+
+        A node that was the leader resumes its term without an election. This is safe because it
+        persisted each of its states before sending it.
+        """
         self.hard_state = hard_state
         self.rows = rows
         self._election_at = now + self._election_timeout_ns(now)
@@ -224,9 +260,10 @@ class RaftNode:
             self._leader.set_followers(self.others, now)
 
     def propose(self, rows: dict[str, bytes], now: Instant) -> RaftOutput:
-        """Have these rows committed; those that come while a state is on its way go together.
+        """Propose rows for commitment. Only the leader may call this.
 
-        A row is written once: what is there, or on its way, stays.
+        Rows that are proposed while a state is being committed are batched into the next state.
+        Rows are write-once: a key that is already stored or proposed keeps its first value.
         """
         output = RaftOutput()
         new = {key: value for key, value in rows.items() if key not in self.rows}
@@ -235,7 +272,10 @@ class RaftNode:
         return output
 
     def set_learners(self, nodes: tuple[NodeId, ...], now: Instant) -> RaftOutput:
-        """Send these nodes all rows; learners that are not among them are dismissed."""
+        """Make `nodes` the non-voting learners, and start replicating the record to them.
+
+        Current learners that are not in `nodes` are dismissed. On a follower this does nothing.
+        """
         output = RaftOutput()
         if self._leader is not None and nodes != self._learners:
             self._dismiss(output, tuple(node for node in self._learners if node not in nodes))
@@ -245,16 +285,17 @@ class RaftNode:
         return output
 
     def change_members(self, members: tuple[NodeId, ...], now: Instant) -> RaftOutput:
-        """Have these keep the record from now on, this node among them."""
+        """Start changing the voting membership to `members`, which must include this leader."""
         assert self.me in members
         output = RaftOutput()
         self._next_members = members if members != self.hard_state.members else ()
         self._advance(output, now)
         return output
 
-    # --- what happens ---------------------------------------------------------------------------
+    # --- messages and timers --------------------------------------------------------------------
 
     def on_message(self, source: NodeId, message: RaftMessage, now: Instant) -> RaftOutput:
+        """Handle a Raft message from another node, and return what to persist and send."""
         output = RaftOutput()
         match message:
             case AppendRows():
@@ -272,17 +313,22 @@ class RaftNode:
         return output
 
     def on_blobs_ready(self) -> RaftOutput:
-        """The job's blobs are here: report that to the leader."""
+        """Record that this node now stores all of the job's files, and notify the leader."""
         output = RaftOutput()
         leader = self.hard_state.voice
         if not self.has_blobs and leader is not None and leader != self.me:
             self.has_blobs = True
-            self._persist(output)  # the state that the reply names may not be on disk yet
+            self._persist(output)  # The state that the reply acknowledges may not be on disk yet.
             output.messages.append((leader, self._append_reply()))
         self.has_blobs = True
         return output
 
     def wake(self, now: Instant) -> RaftOutput:
+        """Handle an expired timer.
+
+        A leader sends the appends and heartbeats that are due, a voting follower starts an
+        election, and an abandoned learner deletes its copy of the record.
+        """
         output = RaftOutput()
         due = self.next_deadline()
         if due is None or due > now:
@@ -292,7 +338,7 @@ class RaftNode:
         elif self.me not in self.hard_state.voters:
             self._forget(output)
         else:
-            self._stand(output, now)
+            self._start_election(output, now)
         return output
 
     # --- the leader -----------------------------------------------------------------------------
@@ -302,12 +348,15 @@ class RaftNode:
         return self._leader.followers if self._leader else {}
 
     def _responsive_learners(self, now: Instant) -> list[NodeId]:
-        """Learners that have missed no heartbeat."""
+        """Return the learners that have answered the latest heartbeat in time."""
         silent = self.unresponsive(now, LEADER_HEARTBEAT_NS + SECOND) if self._learners else ()
         return [node for node in self._learners if node in self._followers and node not in silent]
 
     def _advance(self, output: RaftOutput, now: Instant) -> None:
-        """Write the next state once this one is committed; a single member commits at once."""
+        """Write the pending rows or membership change as a new state, if the last is committed.
+
+        This loops because a group with a single member commits each state immediately.
+        """
         while self._leader is not None and (self.is_committed or self.hard_state.held.version == 0):
             self._dismiss(output, self._removed)
             self._removed = ()
@@ -318,9 +367,10 @@ class RaftNode:
             self._write(output, now)
 
     def _change_members(self) -> None:
-        """One step of joint consensus: old and new members together, then the new ones alone.
+        """Take the next step of joint consensus: first old and new members, then only the new.
 
-        A single member needs no joint step: it will not go by the old configuration.
+        A group whose only member is this leader skips the joint step, because no other node could
+        act on the old configuration.
         """
         assert self._leader is not None
         state = self.hard_state
@@ -336,7 +386,7 @@ class RaftNode:
             self._next_members = ()
 
     def _write(self, output: RaftOutput, now: Instant) -> None:
-        """A new state, with the rows that have gathered."""
+        """Create the next state from the pending rows, persist it and send it to the followers."""
         assert self._leader is not None
         rows = self._pending
         self._pending = {}
@@ -352,7 +402,7 @@ class RaftNode:
         self._send_due(output, now)
 
     def _commit(self) -> bool:
-        """Whether the state here is committed now, and was not before."""
+        """Commit the current state if a quorum has it, and return whether this call did so."""
         assert self._leader is not None
         state = self.hard_state
         if self.is_committed or not state.is_majority({self.me, *self._leader.holders(state.held)}):
@@ -361,7 +411,7 @@ class RaftNode:
         return True
 
     def _send_due(self, output: RaftOutput, now: Instant) -> None:
-        """Send rows or heartbeats to the followers whose turn it is."""
+        """Send missing rows, or a heartbeat, to every follower whose send timer has expired."""
         assert self._leader is not None
         for node, progress in self._leader.followers.items():
             if progress.next_send_at <= now:
@@ -372,7 +422,7 @@ class RaftNode:
     def _on_append_reply(
         self, source: NodeId, reply: AppendReply, output: RaftOutput, now: Instant
     ) -> None:
-        # A leader back on an old copy of its disk: followers have states that it has forgotten.
+        # A leader restored from an old disk image is behind its followers and must step down.
         is_outdated = (
             self._leader is not None
             and (reply.held_term, reply.held_version) > self.hard_state.held
@@ -400,7 +450,7 @@ class RaftNode:
         self, source: NodeId, append: AppendRows, output: RaftOutput, now: Instant
     ) -> None:
         state = self.hard_state
-        if append.term < state.term:  # the sender leads no more
+        if append.term < state.term:  # The sender is a deposed leader.
             output.messages += self._report_end(source, append.term) or [
                 (source, self._append_reply())
             ]
@@ -410,13 +460,19 @@ class RaftNode:
                 return
             self._follow(source, append.term, now)
             self._persist(output)
-        self._candidacy, self._election_at = None, now + self._election_timeout_ns(now)
+        self._candidacy = None
+        self._election_at = now + self._election_timeout_ns(now)
         lacks_base = self._store(append, output)
-        if not output.refused:  # the leader replaces a member that is silent
+        if not output.refused:  # Stay silent about invalid rows, so the leader replaces this node.
             output.messages.append((source, self._append_reply(lacks_base)))
 
     def _store(self, append: AppendRows, output: RaftOutput) -> bool:
-        """Take over the leader's state. True when it builds on one that is not here."""
+        """Store the state in an append once all of its parts have arrived and passed validation.
+
+        Returns:
+            True if the append is a delta against a version that this node lacks, so that the leader
+                must send a full snapshot.
+        """
         state = self.hard_state
         version = StateVersion(append.term, append.version)
         if version == state.held and append.settled > state.settled:
@@ -429,7 +485,7 @@ class RaftNode:
             return True
         identity = (append.term, append.version, append.base)
         rows = self._partial.add(identity, append.part, append.parts, append.rows)
-        if rows is None:  # the rest is worth waiting for until the job ends
+        if rows is None:  # Parts are missing. Keep waiting for them until the job's deadline.
             ends_at = max(state.ends_at, append.ends_at)
             self.hard_state = replace(self.hard_state, ends_at=ends_at)
             return False
@@ -460,7 +516,7 @@ class RaftNode:
         )
 
     def _follow(self, leader: NodeId | None, term: int, now: Instant) -> None:
-        """Another node leads this term, known or not."""
+        """Become a follower in `term`. `leader` is None if the leader is not known yet."""
         self._leader = self._candidacy = None
         self._pending = {}
         self._next_members = ()
@@ -470,7 +526,7 @@ class RaftNode:
         self._election_at = now + self._election_timeout_ns(now)
 
     def _forget(self, output: RaftOutput) -> None:
-        """Delete the rows. The vote of the term stays: this node may become a member again."""
+        """Delete the job's rows, but keep the term and vote in case this node rejoins the group."""
         output.rows |= dict.fromkeys(self.rows)
         self.rows = {}
         self.has_blobs = False
@@ -482,7 +538,7 @@ class RaftNode:
     # --- elections ------------------------------------------------------------------------------
 
     def _election_timeout_ns(self, now: Instant) -> Duration:
-        """Until the leader's next heartbeat must have come, a wait for a contact included."""
+        """Return this node's election timeout, including the next heartbeat's predicted delay."""
         leader = self.hard_state.voice
         timeout_ns = ELECTION_TIMEOUT_NS + self._rank() * STAGGER_NS
         if leader is None or leader == self.me:
@@ -492,13 +548,13 @@ class RaftNode:
     def _rank(self) -> int:
         return sorted({*self.hard_state.voters, self.me}).index(self.me)
 
-    def _stand(self, output: RaftOutput, now: Instant) -> None:
-        """Become a candidate for the next term."""
+    def _start_election(self, output: RaftOutput, now: Instant) -> None:
+        """Become a candidate for the next term, starting with the PreVote round."""
         self._candidacy = Candidacy(max(self.hard_state.term, self._newest_term) + 1)
         farthest_ns = max((self._trip_ns(node, now) for node in self.others), default=0)
         round_ns = 2 * min(farthest_ns, ELECTION_TIMEOUT_NS) + SECOND
         self._election_at = now + round_ns + self._rank() * STAGGER_NS
-        if self._candidacy.term > TERM_MAX:  # only a faulty node counts so far; the job lapses
+        if self._candidacy.term > TERM_MAX:  # Only a faulty node gets this far. Let the job lapse.
             self._candidacy = None
         elif self.hard_state.is_majority({self.me}):
             self._win(self._candidacy, output, now)
@@ -506,7 +562,9 @@ class RaftNode:
             self._request_votes(self._candidacy, output)
 
     def _request_votes(self, candidacy: Candidacy, output: RaftOutput) -> None:
-        request = RequestVote(self._job, candidacy.term, *self.hard_state.held, candidacy.trial)
+        request = RequestVote(
+            self._job, candidacy.term, *self.hard_state.held, candidacy.is_pre_vote
+        )
         output.messages += [(node, request) for node in self.others]
 
     def _on_vote(self, source: NodeId, vote: VoteReply, output: RaftOutput, now: Instant) -> None:
@@ -514,39 +572,40 @@ class RaftNode:
         candidacy = self._candidacy
         if candidacy is None or not vote.granted:
             return
-        if (vote.term, vote.trial) != (candidacy.term, candidacy.trial):
+        if (vote.term, vote.trial) != (candidacy.term, candidacy.is_pre_vote):
             return
-        candidacy.backers.add(source)
-        if self.hard_state.is_majority({self.me, *candidacy.backers}):
+        candidacy.votes.add(source)
+        if self.hard_state.is_majority({self.me, *candidacy.votes}):
             self._win(candidacy, output, now)
 
     def _win(self, candidacy: Candidacy, output: RaftOutput, now: Instant) -> None:
-        """A majority has voted: from pre-votes to votes, and from those to leading.
+        """Act on a quorum of votes: go from the PreVote to the real vote, or become the leader.
 
-        A node without the job's blobs goes no further than to ask: the replies may say that the
-        job has ended.
+        A node that lacks the job's blobs never gets past the PreVote. It asks anyway, because the
+        replies may tell it that the job has ended.
         """
         if not self.has_blobs:
             return
-        if candidacy.trial:
-            self._candidacy = candidacy = Candidacy(candidacy.term, trial=False)
+        if candidacy.is_pre_vote:
+            self._candidacy = candidacy = Candidacy(candidacy.term, is_pre_vote=False)
             self.hard_state = replace(self.hard_state, term=candidacy.term, voice=self.me)
             self._persist(output)
             if not self.hard_state.is_majority({self.me}):
                 self._request_votes(candidacy, output)
                 return
-        self._candidacy, self._leader = None, LeaderState(self.hard_state.held.version + 1)
+        self._candidacy = None
+        self._leader = LeaderState(self.hard_state.held.version + 1)
         self._write(output, now)
         self._advance(output, now)
 
     def _on_vote_request(
         self, source: NodeId, request: RequestVote, output: RaftOutput, now: Instant
     ) -> None:
-        """Vote for a candidate that lacks nothing this node has, unless there is a leader."""
+        """Grant a vote or pre-vote if the candidate is up to date and there is no live leader."""
         state = self.hard_state
         term = request.term
         if state.held.version == 0:
-            return  # without a state it cannot compare
+            return  # Without a state, this node cannot tell whether the candidate is up to date.
         if self.is_job_ended:
             output.messages += self._report_end(source, term)
             return
@@ -554,19 +613,22 @@ class RaftNode:
         if source not in state.voters and self.is_committed and not is_current:
             output.messages.append((source, MemberRemoved(self._job, *state.held)))
             return
-        has_voted_so = not request.trial and (term, source) == (state.term, state.voice)
-        granted = (term > state.term or has_voted_so) and is_current and not self._hears_leader(now)
+        is_repeat = not request.trial and (term, source) == (state.term, state.voice)
+        granted = (term > state.term or is_repeat) and is_current and not self._hears_leader(now)
         if granted and not request.trial:
             self._follow(source, term, now)
             self._persist(output)
         vote = VoteReply(self._job, term, self.hard_state.term, request.trial, granted)
         output.messages.append((source, vote))
         if self._leader is not None and source in self._leader.followers:
-            self._leader.followers[source].next_send_at = now  # it has not heard this leader
+            self._leader.followers[source].next_send_at = now  # It has missed our heartbeats.
             self._send_due(output, now)
 
     def _hears_leader(self, now: Instant) -> bool:
-        """Whether a leader is heard; a leader itself must be heard by a majority."""
+        """Return whether the group has a live leader, as far as this node can tell.
+
+        A leader considers itself live only while a quorum answers it (compare CheckQuorum).
+        """
         if self._leader is not None:
             silent = self.unresponsive(now, ELECTION_TIMEOUT_NS)
             return self.hard_state.is_majority(
@@ -576,7 +638,10 @@ class RaftNode:
         return in_time and self.hard_state.voice not in (None, self.me)
 
     def _report_end(self, node: NodeId, term: int) -> list[tuple[NodeId, RaftMessage]]:
-        """If the job has ended, its last state for a node that asks in whatever term."""
+        """Return messages that send the job's final state to `node`; none if it has not ended.
+
+        The state is labelled with at least the receiver's `term`, so it is not rejected as stale.
+        """
         if not self.is_job_ended:
             return []
         state = self.hard_state

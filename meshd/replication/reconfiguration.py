@@ -1,4 +1,8 @@
-"""Replaces lost members of a Raft group: when, by which nodes, and by how many."""
+"""The leader's policy for replacing failed members of a Raft group.
+
+It decides when a member counts as lost, which learners to invite and promote, and how large the new
+membership is. `RaftNode` carries out the change by joint consensus.
+"""
 
 from __future__ import annotations
 
@@ -11,27 +15,28 @@ from protocols.guard import Members
 from protocols.types import SECOND, Instant, NodeId
 
 LOOK_NS = 5 * SECOND
-"""Between two searches for new members."""
+"""Interval at which the leader checks whether its Raft group needs new members."""
 
 GONE_NS = 30 * SECOND
-"""A member silent for so long, beyond what the plan explains, is replaced."""
+"""Time without a reply, on top of the predicted round trip, after which a member is replaced."""
 
 FindReplicas = Callable[[Collection[NodeId]], list[NodeId]]
-"""Nodes that could join a group beside these, the best first."""
+"""A function that returns candidate members, best first, leaving out the nodes passed to it."""
 
 
 @dataclass(slots=True)
 class MembershipChange:
-    """What the leader does to have as many members as the job wants."""
+    """The leader's control loop that keeps a Raft group at the size that the job asks for."""
 
     wanted: int = 1
+    """The target number of voting members, including the leader."""
     look_at: Instant = 0
-    """When new members are looked for again."""
+    """Time of the next periodic search for new members."""
     tried: set[NodeId] = field(default_factory=set)
-    """Nodes that were invited and have not caught up."""
+    """Nodes already invited as learners. They are skipped until no other candidate is left."""
 
     def update(self, raft: RaftNode, find: FindReplicas, now: Instant) -> RaftOutput:
-        """Invite learners, and make members of those that have caught up."""
+        """Invite learners in place of missing members, and promote those that have caught up."""
         output = RaftOutput()
         state = raft.hard_state
         is_due = now >= self.look_at
@@ -42,7 +47,7 @@ class MembershipChange:
         if END_KEY in raft.rows or not is_settled or not (is_due or ready):
             return output
         gone = raft.unresponsive(now, GONE_NS)
-        if gone:  # others that are silent were most likely lost with them: one change for all
+        if gone:  # Other silent members probably failed at the same time, so replace them together.
             gone = raft.unresponsive(now, ELECTION_TIMEOUT_NS)
         living = (raft.me, *(n for n in state.members if n != raft.me and n not in gone))
         missing = self.wanted - len(living)
@@ -53,7 +58,7 @@ class MembershipChange:
         return output.merge(raft.change_members(chosen, now)) if chosen else output
 
     def _invite(self, raft: RaftNode, missing: int, find: FindReplicas, now: Instant) -> RaftOutput:
-        """Invite learners for the places that no active one will take."""
+        """Invite new learners if there are fewer active learners than `missing` members."""
         active = raft.active_learners(now)
         if missing <= len(active):
             return RaftOutput()
@@ -63,16 +68,25 @@ class MembershipChange:
 
 
 def best_members(members: Members, living: Members, ready: Members, wanted: int) -> Members:
-    """The members to have instead of `members`: the living among them, then learners.
+    """Choose a new membership from the live members, followed by the caught-up learners.
 
-    Empty where these would survive no more losses than the present ones, the lost counted, or where
-    too many are lost to commit a change. An odd number: one more would add nothing.
+    The size is always odd, because one more member would not tolerate any more failures.
+
+    Args:
+        members: The current voting members, including the lost ones.
+        living: The current members that still respond.
+        ready: The learners that have caught up.
+        wanted: The maximum number of members.
+
+    Returns:
+        The new members, or an empty tuple if the change would not increase the number of further
+            failures that the group tolerates, or if no quorum is left to commit it.
     """
     chosen = (*living, *ready)[:wanted]
     chosen = chosen[: len(chosen) - (len(chosen) + 1) % 2]
-    return chosen if _spare(chosen, chosen) > _spare(members, living) >= 0 else ()
+    return chosen if _failure_margin(chosen, chosen) > _failure_margin(members, living) >= 0 else ()
 
 
-def _spare(members: Members, living: Members) -> int:
-    """How many more may be lost before no majority is left; below 0 there is none now."""
+def _failure_margin(members: Members, living: Members) -> int:
+    """Return how many more members can fail without losing the quorum; negative if it is lost."""
     return sum(node in living for node in members) - (len(members) // 2 + 1)

@@ -1,4 +1,7 @@
-"""What a member has on disk, and what a call to `RaftNode` returns: rows first, then messages."""
+"""The data types of Raft: a member's persistent state and the output of a `RaftNode` call.
+
+The module also splits a large state into messages and reassembles it.
+"""
 
 from __future__ import annotations
 
@@ -13,45 +16,58 @@ from protocols.guard import Members, RaftMessage, Row, Term, Version
 from protocols.types import Instant, NodeId
 
 END_KEY = "end"
-"""The row that ends a job: no state follows one that has it."""
+"""Key of the row that records the end of a job. A state that contains it is the last one."""
 
 PART_BYTES = 131_072
-"""Rows in one message: with the largest of them it still fits a payload."""
+"""Target size of the rows in one append message.
+
+It leaves enough headroom that the message fits in a packet even with the largest possible row.
+"""
 
 
 class StateVersion(NamedTuple):
-    """The number of a state. A later term beats any version of an earlier one."""
+    """The (term, version) pair that identifies one state of a replicated record.
+
+    It plays the role of a Raft log position. Pairs compare by term first, then by version.
+    """
 
     term: int = 0
     version: int = 0
 
 
 NO_STATE = StateVersion()
+"""The version held by a node that has not stored any state yet."""
 
 
 class HardState(msgspec.Struct, frozen=True, array_like=True):
-    """All of a state but its rows, as it is on disk, with the vote of the term."""
+    """The Raft metadata that a member persists besides the rows: term, vote and membership."""
 
     term: Term = 0
-    """The newest heard of. Messages of older ones are refused."""
+    """The highest term that this node has seen. Messages from older terms are rejected."""
     voice: NodeId | None = None
-    """The node followed, or voted for, in that term."""
+    """The node that this member voted for or follows in `term` (Raft's `votedFor`), if any."""
     held: StateVersion = NO_STATE
-    """The state that is here."""
+    """The term and version of the state that this node has stored."""
     settled: Version = 0
-    """The newest version known to be committed."""
+    """The newest version known to be committed (Raft's `commitIndex`)."""
     members: Members = ()
+    """The voting members of the group; during joint consensus, the new members."""
     before: Members = ()
-    """While members change, those of before: a majority of them is needed too."""
+    """The old members during joint consensus, whose majority is also required; else empty."""
     ends_at: Instant = 0
+    """The deadline of the job that the group replicates."""
 
     def is_majority(self, nodes: Collection[NodeId]) -> bool:
-        """Whether these nodes can commit a state: most members, and most of before."""
+        """Return whether `nodes` form a quorum.
+
+        A quorum is a majority of the members and, during joint consensus, also of the old members.
+        """
         groups = [group for group in (self.members, self.before) if group]
         return all(2 * sum(node in nodes for node in group) > len(group) for group in groups)
 
     @property
     def voters(self) -> tuple[NodeId, ...]:
+        """All nodes that have a vote: the members and, during joint consensus, the old members."""
         return tuple(dict.fromkeys((*self.members, *self.before)))
 
 
@@ -60,29 +76,42 @@ hard_states: msgspec.msgpack.Decoder[HardState] = msgspec.msgpack.Decoder(HardSt
 
 @dataclass(slots=True)
 class RaftOutput:
-    """What to persist, and what to send once that is on disk. A row of None is deleted."""
+    """The result of a `RaftNode` call: rows to persist, and messages to send once they are."""
 
     rows: dict[str, bytes | None] = field(default_factory=dict)
+    """The rows to write to disk, by key. A value of None deletes the row."""
     messages: list[tuple[NodeId, RaftMessage]] = field(default_factory=list)
+    """The (destination, message) pairs to send after `rows` are on disk."""
     refused: dict[str, str] = field(default_factory=dict)
-    """Why the state in a message was not stored, by the keys of its unusable rows."""
+    """The reason why each invalid row of a received state was rejected, by row key.
+
+    If it is not empty, none of that state was stored.
+    """
 
     def merge(self, other: RaftOutput) -> RaftOutput:
+        """Return the rows and messages of this output followed by those of `other`."""
         return RaftOutput(self.rows | other.rows, self.messages + other.messages)
 
 
 @dataclass(slots=True)
 class PartialState:
-    """A state of which some messages are missing."""
+    """A follower's reassembly buffer for a state that arrives in several messages."""
 
     identity: tuple[int, int, int] = (0, 0, 0)
-    """(term, version, base)."""
+    """The (term, version, base version) of the state that is being reassembled."""
     parts: dict[int, tuple[Row, ...]] = field(default_factory=dict)
 
     def add(
         self, identity: tuple[int, int, int], part: int, parts: int, rows: tuple[Row, ...]
     ) -> dict[str, bytes] | None:
-        """All rows once every message is there. The parts of another state are dropped."""
+        """Add one message's rows; return all rows if the state is now complete, else None.
+
+        Buffered parts of a state with a different `identity` are discarded.
+
+        Args:
+            part: The index of this message, from 0.
+            parts: The total number of messages in the state.
+        """
         if identity != self.identity:
             self.identity = identity
             self.parts = {}
@@ -96,7 +125,10 @@ class PartialState:
 
 
 def pack_rows(rows: dict[str, bytes]) -> list[tuple[Row, ...]]:
-    """Rows in as few messages as they need; at least one."""
+    """Split rows into groups of about `PART_BYTES`, one for each append message.
+
+    There is always at least one group, which is empty if there are no rows.
+    """
     parts: list[list[Row]] = [[]]
     size = 0
     for key, value in rows.items():
@@ -109,6 +141,9 @@ def pack_rows(rows: dict[str, bytes]) -> list[tuple[Row, ...]]:
 
 
 def fits_messages(rows: dict[str, bytes]) -> bool:
-    """Whether followers can be sent so much."""
+    """Return whether the rows are small enough to replicate within the protocol's limits.
+
+    They may take at most half of the `PARTS_MAX` messages that one state can be split into.
+    """
     largest = max(map(len, rows.values()), default=0)
     return largest <= ROW_BYTES_MAX and len(pack_rows(rows)) <= PARTS_MAX // 2

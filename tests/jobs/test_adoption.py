@@ -1,4 +1,4 @@
-"""A running shard survives the loss of its job's leader: the next leader adopts it as it is."""
+"""Tests that a new leader adopts running shards without restarting them when a leader is lost."""
 
 from __future__ import annotations
 
@@ -13,15 +13,16 @@ from sim.world import World
 from tests.jobs.test_replicator import guardians, ring, status
 
 PAIR = (ShardSpec(command=("0",)), ShardSpec(command=("1",)))
+"""Two independent shards, the default content of a test job."""
 
 
 def running(world: World) -> dict[str, int]:
-    """The runs under way, each with the number of its start."""
+    """Return the runs in progress on all hosts, each with the serial number of its start."""
     return {run: number for host in world.hosts.values() for run, number in host.runs.items()}
 
 
 def submit_long(world: World, *, shards: tuple[ShardSpec, ...] = PAIR, **changes: object) -> JobId:
-    """Submit shards of 100 s at `a`, which `d` and `e` run."""
+    """Submit a job at `a` whose shards take 100 s and may run only on `d` and `e`."""
     nodes = (world.host("d").id, world.host("e").id)
     options = {"estimate_s": 100.0, "limits": Limits(wall_s=1_000), **changes}
     placing = {"sink": world.host("d").id, "placement": PlacementSpec(nodes=nodes)}
@@ -72,7 +73,7 @@ def test_runs_continue_when_their_leader_is_soon_back(down_s: int, guardian_coun
 
 @pytest.mark.parametrize("cut", [False, True])
 def test_a_returning_old_leader_stops_no_run(cut: bool) -> None:
-    """It was down, or cut off and still leading alone, until another node led."""
+    """The old leader was down or partitioned while another node was elected, and then returns."""
     world = ring()
     job = submit_long(world)
     world.run_for(40 * SECOND)
@@ -94,7 +95,7 @@ def test_a_returning_old_leader_stops_no_run(cut: bool) -> None:
 
 
 def test_outputs_that_other_shards_take_are_not_computed_again() -> None:
-    """The first shard has ended, and the second, which takes its output, is running."""
+    """The leader fails while the second shard is running on the first shard's output."""
     world = ring()
     shards = (ShardSpec(), ShardSpec(stage=1, takes=(0,)), ShardSpec(stage=1, takes=(1,)))
     stage = StageSpec("next", "onnx", estimate_s=100.0, limits=Limits(wall_s=1_000))
@@ -137,7 +138,7 @@ def test_a_job_that_is_cancelled_under_the_next_leader_stops() -> None:
 
 
 def test_holders_reach_a_member_that_joined_later() -> None:
-    """The holders know a member that is lost since, and not the one that replaced it."""
+    """The holders' list of guardians has a member that was lost, and lacks its replacement."""
     world = ring()
     job = submit_long(world, estimate_s=200.0)
     world.run_for(SECOND)

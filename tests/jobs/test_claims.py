@@ -1,4 +1,4 @@
-"""Holders claim their shards from the next leader, which adopts or releases them."""
+"""Tests of how holders claim their shards from a new leader, which adopts or releases them."""
 
 from __future__ import annotations
 
@@ -47,10 +47,14 @@ from tests.jobs.test_shard_runner import (
     runs,
 )
 
-SUCCESSOR = NodeId("heir")
+SUCCESSOR = NodeId("next")
+"""The guardian that takes over from `LEADER`."""
+
 GUARDIANS = (LEADER, SUCCESSOR, OTHER)
+"""The members of the test job's Raft group."""
+
 FIRST = (1 << TERM_BITS) + 1
-"""The first epoch of the second leader."""
+"""The first lease epoch that the leader of term 2 grants."""
 
 
 def replicated_offer(*, blobs: bool = False) -> Offer:
@@ -59,7 +63,7 @@ def replicated_offer(*, blobs: bool = False) -> Offer:
 
 @pytest.fixture
 def shard_runner() -> ShardRunner:
-    """A node that runs a shard of a job with three guardians."""
+    """Return a runner that is running one shard of a job with three guardians."""
     runner = make_runner()
     assert runs(runner.on_offer(LEADER, replicated_offer(), T0)) == ["j/0/1"]
     return runner
@@ -131,7 +135,7 @@ def test_a_former_leader_names_the_guardians(shard_runner: ShardRunner) -> None:
 
 def test_the_next_leader_can_stop_a_run_that_is_no_longer_wanted(shard_runner: ShardRunner) -> None:
     assert shard_runner.on_release(SUCCESSOR, Release(J, 0, 1, "unknown-job"), T0) == [], (
-        "it guards no more"
+        "the sender is no longer a guardian"
     )
     assert StopShard("j/0/1") in shard_runner.on_release(
         SUCCESSOR, Release(J, 0, 1, "stale-epoch"), T0
@@ -150,8 +154,9 @@ def test_a_shard_still_without_its_files_is_dropped_with_the_leader_that_has_the
 
 @pytest.fixture
 def harness(no_probes: None) -> CoordinatorHarness:
-    """A has become the leader of a job of two shards."""
-    before, after = CoordinatorHarness(), CoordinatorHarness()
+    """Return a harness whose node A has just taken over a job with two shards."""
+    before = CoordinatorHarness()
+    after = CoordinatorHarness()
     before.submit(2)
     rows = job_to_rows(before.coordinator.store.jobs[coordinator_tests.J])
     after.coordinator._on_replication(BecameLeader(coordinator_tests.J, rows, 2), T0)
@@ -166,7 +171,7 @@ def test_claimed_shards_are_adopted_and_others_are_placed_anew(harness: Coordina
     persisted, *other_effects = harness.coordinator.on_renewal(C, claim(0), T0)
     assert isinstance(persisted, Persist)
     assert messages(other_effects) == [(C, Adopt(coordinator_tests.J, 0, FIRST, 1, ()))]
-    assert harness.coordinator.on_renewal(C, claim(0), T0) == [], "said before it heard of that"
+    assert harness.coordinator.on_renewal(C, claim(0), T0) == [], "sent before `Adopt` arrived"
     harness.coordinator.on_message(C, Accept(coordinator_tests.J, 0, FIRST), T0)
     assert harness.row(0).phase is Phase.HELD
     assert harness.coordinator.wake(T0 + CLAIM_WINDOW_NS - 1) == []
@@ -190,14 +195,14 @@ def test_a_shard_is_adopted_once(harness: CoordinatorHarness) -> None:
     harness.coordinator.on_message(D, finished(0, FIRST + 1, "crashed"), T0)
     late = harness.coordinator.on_message(D, finished(0, FIRST + 1, "crashed"), T0)
     assert (D, Release(coordinator_tests.J, 0, FIRST + 1, "not-the-holder")) in messages(late), (
-        "it failed once"
+        "a repeated failure report must not count twice"
     )
 
 
 def test_a_holder_that_missed_its_adoption_is_adopted_when_it_claims_again(
     harness: CoordinatorHarness,
 ) -> None:
-    """A daemon that has just started knows no other node."""
+    """The `Adopt` can be lost because a daemon that has just started knows no other nodes."""
     (sent,) = [
         e for e in harness.coordinator.on_renewal(C, claim(0), T0) if isinstance(e, PayloadOffered)
     ]
@@ -209,7 +214,8 @@ def test_a_holder_that_missed_its_adoption_is_adopted_when_it_claims_again(
 
 
 def test_a_node_that_may_not_run_a_shard_cannot_claim_it(no_probes: None) -> None:
-    before, after = CoordinatorHarness(), CoordinatorHarness()
+    before = CoordinatorHarness()
+    after = CoordinatorHarness()
     before.submit(placement=PlacementSpec(nodes=(C,)))
     after.coordinator._on_replication(
         BecameLeader(
@@ -224,7 +230,8 @@ def test_a_node_that_may_not_run_a_shard_cannot_claim_it(no_probes: None) -> Non
 
 
 def test_a_run_survives_a_restart_of_its_leader(no_probes: None) -> None:
-    before, after = CoordinatorHarness(), CoordinatorHarness()
+    before = CoordinatorHarness()
+    after = CoordinatorHarness()
     rows = {e.key: e.value for e in before.submit() if isinstance(e, Persist) and e.value}
     after.coordinator.restore(tuple(rows.items()), T0)
     adopted = after.coordinator.on_renewal(B, claim(0), T0)

@@ -1,4 +1,4 @@
-"""A job is placed, watched and settled; each shard fails and moves alone."""
+"""Tests of how the coordinator places shards, tracks their leases and ends a job."""
 
 from __future__ import annotations
 
@@ -51,14 +51,22 @@ from protocols.types import MILLISECOND, SECOND, JobId, NodeId
 pytestmark = pytest.mark.usefixtures("no_probes")
 
 T0 = 1_000 * SECOND
+"""The time at which each test starts."""
+
 A, B, C, D = NODES = tuple(NodeId(letter) for letter in "ABCD")
 J = JobId("j")
-OUT, OTHER = cid_of(b"out"), cid_of(b"other")
+OUT = cid_of(b"out")
+"""The output of a successful shard."""
+
+OTHER = cid_of(b"other")
+"""A blob that differs from `OUT`."""
+
 IDLE = Beacon(1, 0, 0, 0, 1.0, ("command",))
+"""The beacon of an idle node with one slot for commands."""
 
 
 class CoordinatorHarness:
-    """The coordinator of A, with B, C and D idle and 10, 20 and 30 ms away."""
+    """A coordinator on node A, with the idle nodes B, C and D at delays of 10, 20 and 30 ms."""
 
     def __init__(self) -> None:
         star = [(0, site, T0, T0 + 9_000 * SECOND) for site in (1, 2, 3)]
@@ -83,7 +91,7 @@ class CoordinatorHarness:
         return self.coordinator.submit(JobSubmitted(J, data), T0)
 
     def expire_lease(self, shard: int) -> list[Effect]:
-        """The effects of an expired lease of this shard."""
+        """Expire the lease of a shard, and return the resulting effects."""
         job = self.coordinator.store.jobs[J]
         return [
             *self.coordinator._leases.expire(job, shard, T0),
@@ -191,7 +199,7 @@ def test_a_node_that_did_not_answer_gets_no_offer_until_its_next_beacon() -> Non
 
 @pytest.mark.parametrize(("work_s", "lease_s"), [(0.1, 1.5), (1.0, 3), (60.0, 6)])
 def test_unrenewed_offer_goes_to_another_node(work_s: float, lease_s: float) -> None:
-    """The lease of short work is shorter."""
+    """A shard with a shorter estimate gets a shorter lease."""
     harness = CoordinatorHarness()
     harness.submit(estimate_s=work_s)
     at = harness.coordinator.next_deadline()
@@ -218,7 +226,7 @@ def test_reports_of_other_nodes_are_refused(
     before = harness.row()
     effects = harness.coordinator.on_message(source, report, T0)
     assert effects[0] == Note(code, {"job": report.job, "shard": report.shard, "node": source})
-    # A node that still believes in an expired lease gets a release.
+    # A node that reports on an invalid lease is sent a release.
     stop = (
         []
         if isinstance(report, ResultStored)
@@ -235,7 +243,7 @@ def test_reports_of_a_former_holder_are_ignored() -> None:
     effects = harness.coordinator.on_message(B, finished(epoch=1), T0)
     assert messages(effects) == [(B, Release(J, 0, 1, "stale-epoch"))]
     renew = Renew((Leased(J, 0, 1),))
-    # The release may still be under way.
+    # The first release may still be in flight, so it is not repeated yet.
     assert harness.coordinator.on_renewal(B, renew, T0 + 5 * SECOND) == []
     renewal = harness.coordinator.on_renewal(B, renew, T0 + 6 * SECOND)
     assert messages(renewal) == [(B, Release(J, 0, 1, "stale-epoch"))]

@@ -1,4 +1,4 @@
-"""A pipeline is placed whole or not at all, and each holder is ready when its inputs arrive."""
+"""Tests of gang scheduling: all-or-nothing placement of pipelines, and slot reservations."""
 
 from __future__ import annotations
 
@@ -47,11 +47,16 @@ from protocols.types import SECOND, NodeId
 pytestmark = pytest.mark.usefixtures("no_probes")
 
 T0 = 1_000 * SECOND
+"""The time at which each test starts."""
+
 STAGES = (StageSpec("b", "command"), StageSpec("c", "command"))
+"""The second and third stage of the test job."""
+
 PIPELINE = tuple(
     ShardSpec(command=(str(stage),), stage=stage, takes=(stage - 1,) if stage else ())
     for stage in range(3)
 )
+"""A chain of three shards, one per stage, in which each takes the previous one's output."""
 
 
 def submit_pipeline(harness: CoordinatorHarness, **changes: object) -> dict[int, NodeId]:
@@ -142,7 +147,7 @@ def test_an_output_lost_before_the_next_shard_fetched_it_is_computed_again() -> 
     harness = CoordinatorHarness()
     places = submit_pipeline(harness)
     accept(harness, places)
-    # The second waits with its holder, not with the coordinator.
+    # The second shard stays on its node and waits there, so only the first is offered again.
     ((_, shard, _),) = offers(harness.expire_lease(0))
     assert shard == 0
 

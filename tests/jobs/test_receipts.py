@@ -1,4 +1,4 @@
-"""A result counts only with a receipt that its holder signed for that lease."""
+"""Tests that a result is accepted only with a receipt that its holder signed for that lease."""
 
 from __future__ import annotations
 
@@ -15,9 +15,17 @@ from protocols.receipt import BATCH_SHARDS_MAX, SignedReceipt, WorkReceipt, read
 from protocols.types import SECOND, JobId, NodeId
 from sim.engine.identity import modelled_signer, modelled_verifier
 
-ME, OTHER = NodeId("me"), NodeId("other")
+ME = NodeId("me")
+"""The node that runs the shard and signs its receipt."""
+
+OTHER = NodeId("other")
+"""The node that verifies the receipt."""
+
 OUT = cid_of(b"out")
+"""The output of the shard."""
+
 LEASE = (JobId("j"), 3, 2)
+"""The (job, shard, epoch) under which the shard ran."""
 
 
 def signer_of(node: NodeId) -> ReceiptSigner:
@@ -66,8 +74,10 @@ def test_a_failure_needs_no_receipt() -> None:
 
 
 @pytest.mark.parametrize("count", [2, 3, 17, BATCH_SHARDS_MAX])
-def test_each_receipt_of_a_bundle_is_proved_alone_and_no_byte_can_change(count: int) -> None:
-    node, job, big = NodeId("n" * 64), JobId("j" * 40), 1 << 40
+def test_each_receipt_of_a_batch_is_proved_alone_and_no_byte_can_change(count: int) -> None:
+    node = NodeId("n" * 64)
+    job = JobId("j" * 40)
+    big = 1 << 40
     receipts = [
         WorkReceipt(node, job, n, big, OUT, big, big, big, big, 1.0, 1.0, "a" * 32)
         for n in range(count)

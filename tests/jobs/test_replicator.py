@@ -1,4 +1,4 @@
-"""A job outlives the node that accepted it; nothing counts before a majority has stored it."""
+"""Tests that a replicated job survives the loss of its coordinator, its guardians or its sink."""
 
 from __future__ import annotations
 
@@ -15,12 +15,13 @@ from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, JobId
 from sim.world import World
 
 NAMES = ("a", "b", "c", "d", "e")
+"""The nodes of the default ring."""
 
 
 def ring(
     names: tuple[str, ...] = NAMES, seed: int = 1, delay_ns: Duration = 5 * MILLISECOND
 ) -> World:
-    """Nodes in a ring of cables that know each other."""
+    """Return a world whose nodes are cabled in a ring and have discovered each other."""
     world = World(seed, start=1_000 * SECOND)
     for name in names:
         world.add(name)
@@ -103,13 +104,13 @@ def test_results_stay_with_the_leader_where_their_sink_is_lost_for_good() -> Non
         world.run_for(SECOND // 10)
     world.kill("a")
     world.run_for(LOST_NS)
-    assert status(world, job) is JobStatus.RUNNING  # it may only start again
+    assert status(world, job) is JobStatus.RUNNING  # The sink might just be restarting.
     world.run_for(MINUTE)
     view = world.job(job)
     assert view is not None and view.row.status is JobStatus.COMPLETED
     assert world.name_of(view.sink) == guardians(world, job)[0]
     results = world.node(world.name_of(view.sink)).scheduler.sink.view()[job]
-    assert len(results) == 12  # also those that the lost sink had stored
+    assert len(results) == 12  # This includes the results that the lost sink had stored.
     assert len(view.row.sinks) == 1
 
 
@@ -184,9 +185,10 @@ def test_a_job_accepted_by_a_lone_node_is_replicated_once_others_join() -> None:
 
 
 def test_nodes_that_will_be_out_of_reach_are_the_last_choice_as_replicas() -> None:
-    """One of four neighbours is a city with no other link; the Earth will hide another."""
+    """One neighbour is a ground station with no other link, and another has a planned gap."""
     names = ("p-1-1", "p-1-2", "p-2-1", "p-3-1", "Lagos")
-    hour, gap = 3_600 * SECOND, (5 * MINUTE, 15 * MINUTE)
+    hour = 3_600 * SECOND
+    gap = (5 * MINUTE, 15 * MINUTE)
     contacts = [(0, 1, 0, hour), (0, 2, 0, hour), (0, 3, 0, gap[0]), (0, 3, gap[1], hour)]
     contacts.append((0, 4, 0, hour))
     delays = {1: 9, 2: 5, 3: 1, 4: 2}

@@ -1,4 +1,4 @@
-"""A result is announced to its sink until the sink has stored it, as often as the trip allows."""
+"""Tests of how the coordinator announces a result to the sink, and when it retransmits."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_unreachable_sink_costs_no_delivery() -> None:
 def test_result_is_announced_again_when_a_gap_ends_early(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The sink's answer may have expired meanwhile, for want of a route in time."""
+    """The sink's reply may have expired meanwhile, because it had no route that arrived in time."""
     trips = [100 * SECOND]
     monkeypatch.setattr(LoadTable, "trip_ns", lambda *_: trips[0])
     harness = CoordinatorHarness()
@@ -93,12 +93,13 @@ def test_result_is_announced_again_when_a_gap_ends_early(
 def test_result_is_not_announced_again_while_the_first_message_waits_for_its_contact(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The predicted trip is shorter every second, and the first message is still under way."""
+    """The predicted delay shrinks every second, but the first announcement is still in flight."""
     now = [T0]
     monkeypatch.setattr(
         LoadTable, "trip_ns", lambda *_: max(0, T0 + 280 * SECOND - now[0]) + SECOND
     )
-    harness, announced_s = CoordinatorHarness(), []
+    harness = CoordinatorHarness()
+    announced_s = []
     harness.submit()
     for second in range(500):
         now[0] = T0 + second * SECOND

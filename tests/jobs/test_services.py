@@ -1,4 +1,4 @@
-"""Services in a simulation: twelve satellites in a ring that passes over London."""
+"""Tests of services on a simulated ring of twelve satellites that passes over London."""
 
 from __future__ import annotations
 
@@ -18,8 +18,13 @@ from protocols.types import MILLISECOND, MINUTE, SECOND, Duration
 from sim.world import World, WorldOptions
 
 RING = "D:550:90:12/1/0"
+"""The constellation code of twelve satellites in one polar orbit at 550 km."""
+
 START = parse_time("2026-01-01T04:50:00Z")
+"""The time at which the simulation starts."""
+
 LONDON = RegionSpec(51.5, -0.1, 1_700.0)
+"""The region over which the service must stay."""
 
 
 @cache
@@ -30,7 +35,7 @@ def ring() -> ContactPlan:
 
 
 def service_world(region: RegionSpec | None = LONDON, every_ns: Duration = 20 * SECOND) -> World:
-    """A world in which London runs a service "count" over the region."""
+    """Return a world in which the London station manages a service "count" over `region`."""
     world = World(3, ring(), physics=WorldOptions(roster="all"))
     world.add_sites(WorkPolicy(1, ("wasm",)), WorkPolicy(0))
     world.start()
@@ -51,7 +56,8 @@ def service_view(world: World) -> Service:
 
 
 def test_a_service_is_handed_over_before_its_satellite_leaves() -> None:
-    world, times = service_world(every_ns=30 * SECOND), coverage_of(ring(), LONDON)
+    world = service_world(every_ns=30 * SECOND)
+    times = coverage_of(ring(), LONDON)
     world.run_for(15 * MINUTE)
     view = service_view(world)
     assert len(view.tenures) >= 3 and view.row.turn >= 29
@@ -121,7 +127,8 @@ def test_a_service_without_a_region_stays_where_it_is() -> None:
 def test_too_many_services_and_requests_are_refused(full: str) -> None:
     world = service_world(every_ns=5 * MINUTE)
     world.run_for(5 * SECOND)
-    services, now = world.node("London").services, world.now
+    services = world.node("London").services
+    now = world.now
     spec = msgspec.msgpack.encode(service_view(world).row.spec)
     if full == "services":
         for number in range(SERVICES_MAX - 1):

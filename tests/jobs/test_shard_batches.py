@@ -1,4 +1,4 @@
-"""Tiny shards share signatures, and each has one result, whichever node dies and when."""
+"""Tests that batched shards share signatures and get one result each, even if a node dies."""
 
 from __future__ import annotations
 
@@ -15,10 +15,11 @@ from sim.scenario.schema import Cable, Scenario
 from sim.scenario.topology import build_topology
 
 SHARDS = 600
+"""Number of tiny shards in the test job, enough for many batches."""
 
 
 @pytest.mark.parametrize(("victim", "at"), [("b", "5.41s"), ("b", "5.43s"), ("a", "5.9s")])
-def test_a_bundle_that_is_half_done_gives_each_shard_one_result(victim: str, at: str) -> None:
+def test_a_batch_that_is_half_done_gives_each_shard_one_result(victim: str, at: str) -> None:
     job = Submit(
         source="a",
         sink="c",

@@ -1,4 +1,4 @@
-"""A checkpoint outlives its holder, and the next holder resumes from it."""
+"""Tests that a checkpoint survives the loss of its holder, and that the next holder resumes it."""
 
 from __future__ import annotations
 
@@ -27,17 +27,21 @@ from tests.jobs.test_coordinator import (
 )
 from tests.jobs.test_replicator import ring, status
 
-FIRST, SECOND_STATE = cid_of(b"one"), cid_of(b"two")
+FIRST = cid_of(b"one")
+"""The first checkpoint that the shard saves."""
+
+SECOND_STATE = cid_of(b"two")
+"""The second checkpoint that the shard saves."""
 
 
 def offered_states(effects: list[Effect]) -> list[Cid | None]:
-    """The checkpoint in each offer."""
+    """Return the checkpoint in each offer among `effects`, or None for an offer without one."""
     return [message.state for _, message in messages(effects) if isinstance(message, Offer)]
 
 
 @pytest.fixture
 def harness(no_probes: None) -> CoordinatorHarness:
-    """B holds the shard."""
+    """Return a harness with a job whose only shard has been accepted by B."""
     harness = CoordinatorHarness()
     harness.submit()
     harness.coordinator.on_message(B, Accept(J, 0, 1), T0)
@@ -47,7 +51,7 @@ def harness(no_probes: None) -> CoordinatorHarness:
 def save_checkpoint(
     harness: CoordinatorHarness, state: Cid, ran_s: int, epoch: int = 1
 ) -> list[Effect]:
-    """The holder saves a state, and the coordinator fetches it."""
+    """Make the holder report a checkpoint, and let the coordinator finish fetching it."""
     holder = harness.row().holder
     assert holder is not None
     wanted = harness.coordinator.on_message(
@@ -61,7 +65,7 @@ def test_the_next_holder_gets_the_newest_checkpoint(harness: CoordinatorHarness)
     first = save_checkpoint(harness, FIRST, 10)
     assert isinstance(first[0], Persist) and reports(first) == [("saved", 0, "")]
     assert BlobUnwanted(FIRST) in save_checkpoint(harness, SECOND_STATE, 20)
-    # Lost on its way, with B.
+    # B is lost before this checkpoint has been fetched.
     harness.coordinator.on_message(B, CheckpointSaved(J, 0, 1, OUT, 30 * SECOND), T0)
     (offer,) = [
         message for _, message in messages(harness.expire_lease(0)) if isinstance(message, Offer)
@@ -98,7 +102,7 @@ def test_a_checkpoint_is_released_when_the_result_is_delivered(harness: Coordina
 def test_a_checkpoint_that_is_no_longer_needed_is_not_replicated(
     harness: CoordinatorHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Guardians would fetch it and keep it until the end of the job."""
+    """Otherwise the guardians would fetch the checkpoint and keep it until the job ends."""
     replicated: list[CheckpointAvailable] = []
     checkpoints = harness.coordinator._leases.checkpoints
     monkeypatch.setattr(
@@ -118,7 +122,7 @@ def test_after_a_failure_without_progress_the_shard_starts_from_the_beginning(
 ) -> None:
     save_checkpoint(harness, FIRST, 10)
     first = harness.coordinator.on_message(B, finished(code="crashed"), T0)
-    assert offered_states(first) == [FIRST], "it came further than its start: the state may be good"
+    assert offered_states(first) == [FIRST], "the run made progress, so its checkpoint is kept"
     holder = harness.row().holder
     assert holder is not None
     last = harness.coordinator.on_message(holder, finished(epoch=2, code="crashed"), T0)
@@ -142,7 +146,7 @@ def submit_long(world: World, guardians: int = 0, sink: str = "a") -> JobId:
 
 @pytest.mark.parametrize("restarts", [False, True])
 def test_a_resumed_shard_ends_sooner_than_one_started_anew(restarts: bool) -> None:
-    """Its holder is lost after 45 s; in one case the job's daemon is down for a second too."""
+    """The holder is lost after 45 s. With `restarts`, the coordinator is also down for 1 s."""
     world = ring()
     job = submit_long(world, guardians=1)
     world.run_for(45 * SECOND)

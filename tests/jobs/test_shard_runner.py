@@ -1,4 +1,4 @@
-"""A node runs the shards it accepted, within its slots, and reports their state."""
+"""Tests that a node runs the shards it accepts within its slots, and reports on them."""
 
 from __future__ import annotations
 
@@ -34,10 +34,29 @@ from protocols.types import MILLISECOND, SECOND, Cid, JobId, NodeId
 from tests.trust.trust_policies import open_trust
 
 T0 = 1_000 * SECOND
-ME, LEADER, OTHER = NodeId("me"), NodeId("boss"), NodeId("other")
+"""The time at which each test starts."""
+
+ME = NodeId("me")
+"""The node under test."""
+
+LEADER = NodeId("boss")
+"""The coordinator that offers the shards."""
+
+OTHER = NodeId("other")
+"""A second coordinator."""
+
 J = JobId("j")
 ENDS_AT = T0 + 600 * SECOND
-MODEL, INPUT, OUT = cid_of(b"model"), cid_of(b"input"), cid_of(b"out")
+"""The deadline of the test job."""
+
+MODEL = cid_of(b"model")
+"""The model file of a shard that needs blobs."""
+
+INPUT = cid_of(b"input")
+"""The input of a shard that needs blobs."""
+
+OUT = cid_of(b"out")
+"""The output of a successful shard."""
 
 
 def offer(shard: int = 0, *, blobs: bool = False, lease_s: float = 6.0, epoch: int = 1) -> Offer:

@@ -1,4 +1,4 @@
-"""On a node with a battery work waits for the Sun, is declined or is handed back; none fails."""
+"""Tests that a shortage of power delays, declines or hands back a shard, but never fails it."""
 
 from __future__ import annotations
 
@@ -13,9 +13,24 @@ from protocols.jobspec import Limits
 from protocols.types import MINUTE, SECOND, Instant, JobId, NodeId
 from tests.trust.trust_policies import open_trust
 
-ME, LEADER = NodeId("me"), NodeId("boss")
-BENCH, SUN = SPACECRAFT["bench"], SimulatedSun(60 * SECOND, 20 * SECOND)
-DUSK, DAWN = 600 * SECOND, 620 * SECOND
+ME = NodeId("me")
+"""The node under test."""
+
+LEADER = NodeId("boss")
+"""The coordinator that offers the shards."""
+
+BENCH = SPACECRAFT["bench"]
+"""The spacecraft model of the node under test."""
+
+SUN = SimulatedSun(60 * SECOND, 20 * SECOND)
+"""A simulated orbit of 60 s, of which 20 s are in eclipse."""
+
+DUSK = 600 * SECOND
+"""The time at which an eclipse begins."""
+
+DAWN = 620 * SECOND
+"""The time at which the eclipse that begins at `DUSK` ends."""
+
 J = JobId("j")
 
 
@@ -25,7 +40,7 @@ def offer(estimate_s: float, ends_at: Instant, shard: int = 0) -> Offer:
 
 
 def make_runner() -> ShardRunner:
-    """A runner whose battery is full at dusk."""
+    """Return a runner whose battery is full at dusk."""
     supply = SolarSupply(BENCH, 1, lambda: SUN)
     supply.at(DUSK - 30 * SECOND)
     return ShardRunner(ME, WorkPolicy(1, ("command",), craft=BENCH), open_trust(ME), supply)
@@ -65,7 +80,8 @@ def test_a_run_that_the_battery_can_no_longer_feed_is_handed_back() -> None:
 
 
 def test_a_battery_that_drains_as_predicted_is_not_published() -> None:
-    craft, nights = SPACECRAFT["odc"], SimulatedSun(95 * MINUTE, 36 * MINUTE)
+    craft = SPACECRAFT["odc"]
+    nights = SimulatedSun(95 * MINUTE, 36 * MINUTE)
     policy = WorkPolicy(1, ("command",), craft=craft)
     runner = ShardRunner(ME, policy, open_trust(ME), SolarSupply(craft, 1, lambda: nights))
     runner.beacon_publisher.set_known(policy.idle)

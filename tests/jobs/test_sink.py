@@ -1,4 +1,4 @@
-"""A result counts once it is whole and on disk, and the first result stays."""
+"""Tests that a sink acknowledges a result only once it is on disk, and keeps the first result."""
 
 from __future__ import annotations
 
@@ -13,9 +13,26 @@ from protocols.job import JobMessage, ResultReady, ResultStored, ResultUnavailab
 from protocols.types import SECOND, Cid, JobId, NodeId
 
 T0 = 1_000 * SECOND
-ME, LEADER, B, C = (NodeId(name) for name in ("me", "boss", "B", "C"))
+"""The time at which each test starts."""
+
+ME = NodeId("me")
+"""The sink under test."""
+
+LEADER = NodeId("boss")
+"""The coordinator that announces the results."""
+
+B = NodeId("B")
+"""The first holder of the shard."""
+
+C = NodeId("C")
+"""A later holder of the shard."""
+
 J = JobId("j")
-OUT, OTHER = cid_of(b"out"), cid_of(b"other")
+OUT = cid_of(b"out")
+"""The output of the shard's first run."""
+
+OTHER = cid_of(b"other")
+"""A different output, from a later run."""
 
 
 def ready(output: Cid = OUT, epoch: int = 1, holder: NodeId = B, shard: int = 0) -> ResultReady:

@@ -1,4 +1,7 @@
-"""A small job costs few trips: inputs travel with the offer, the end with the last result."""
+"""Tests that a small job needs few round trips.
+
+Small inputs are pushed with the offer, and the job's end is committed with its last result.
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,7 @@ def run(world: World, *inputs: bytes, sink: str = "a") -> JobId:
 
 @pytest.fixture
 def requested_blobs(monkeypatch: pytest.MonkeyPatch) -> list[Cid]:
-    """The blobs that a node has requested from another."""
+    """Return a list that records every blob that any node requests from another."""
     cids: list[Cid] = []
     send_request = Blobs._send_request
 
@@ -66,7 +69,8 @@ def test_a_state_is_on_disk_before_it_is_acknowledged() -> None:
     cluster = RaftCluster("ab", seed=1)
     for name in "ab":
         cluster.start(name)
-    leader, follower = cluster.raft_of("a"), cluster.raft_of("b")
+    leader = cluster.raft_of("a")
+    follower = cluster.raft_of("b")
     cluster.perform("a", leader.bootstrap({"spec": b"job"}, cluster.now + 60 * SECOND, cluster.now))
     ((_, message),) = leader.set_learners((NodeId("b"),), cluster.now).messages
     follower.on_message(NodeId("a"), message, cluster.now)  # its rows may not be on disk yet

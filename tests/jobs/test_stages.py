@@ -1,4 +1,4 @@
-"""Jobs whose shards take each other's outputs."""
+"""Tests of jobs in which shards take the outputs of other shards as inputs."""
 
 from __future__ import annotations
 
@@ -39,7 +39,10 @@ from sim.fuzz.seed_run import run_seed
 pytestmark = pytest.mark.usefixtures("no_probes")
 
 T0 = 1_000 * SECOND
+"""The time at which each test starts."""
+
 CHAIN = (ShardSpec(command=("one",)), ShardSpec(command=("two",), takes=(0,)))
+"""Two shards, of which the second takes the output of the first."""
 
 
 def offers(effects: list[Effect]) -> list[tuple[NodeId, Offer]]:
@@ -59,7 +62,7 @@ def test_second_stage_waits_for_the_first_and_gets_its_output() -> None:
     assert isinstance(effects[0], Persist) and isinstance(effects[1], Persist)  # one commit
     ((_, second),) = offers(effects)
     assert (second.shard, second.inputs) == (1, (Input(OUT, node),))
-    # An input of another shard is no result.
+    # An intermediate output is not announced to the sink.
     assert not any(isinstance(message, ResultReady) for _, message in messages(effects))
 
 
@@ -126,7 +129,8 @@ def test_a_shard_that_cannot_fetch_its_inputs_has_not_failed() -> None:
 
 
 def test_outputs_for_other_shards_outlive_a_restart_of_the_coordinator() -> None:
-    harness, rows = CoordinatorHarness(), dict[str, bytes | None]()
+    harness = CoordinatorHarness()
+    rows: dict[str, bytes | None] = {}
 
     def persist(effects: list[Effect]) -> list[Effect]:
         rows.update({e.key: e.value for e in effects if isinstance(e, Persist)})
@@ -169,12 +173,12 @@ def test_results_are_outputs_that_no_shard_takes() -> None:
 
 
 def test_a_shard_whose_inputs_are_lost_is_not_offered() -> None:
-    """After an outage a node handles a placement and an expired lease at once: seed 159."""
+    """Seed 159 makes a node handle a placement and an expired lease together after an outage."""
     assert run_seed(159).violated == ""
 
 
 def test_a_shard_whose_inputs_are_lost_is_not_moved() -> None:
-    """An idle node would have no inputs to run it on."""
+    """The idle node that steals the shard would have nowhere to fetch its inputs from."""
     harness = CoordinatorHarness()
     ((first, _),) = offers(harness.submit(shards=CHAIN))
     ((second, _),) = offers(harness.coordinator.on_message(first, finished(0), T0))

@@ -1,4 +1,4 @@
-"""An idle node asks a busy node for work, and the shard's coordinator moves the lease."""
+"""Tests of work stealing: an idle node asks a busy one, and the coordinator moves the lease."""
 
 from __future__ import annotations
 
@@ -17,13 +17,19 @@ from protocols.record import Beacon, Presence
 from protocols.types import MILLISECOND, SECOND, LinkId, NodeId
 
 T0 = 1_000 * SECOND
-ME, NEAR = NodeId("me"), NodeId("near")
+"""The time at which each test starts."""
+
+ME = NodeId("me")
+"""The node under test."""
+
+NEAR = NodeId("near")
+"""The only neighbour of the node under test, 5 ms away."""
 
 pytestmark = pytest.mark.usefixtures("no_probes")
 
 
 def stealing_with_queue(wait_ns: int) -> WorkStealing:
-    """Work stealing at a node whose neighbour has a queue of `wait_ns`."""
+    """Return the work stealing of a node whose neighbour reports a queue wait of `wait_ns`."""
     router = Router(ME)
     router.handle(LinkReady(LinkId(1), NEAR, False, 5 * MILLISECOND), T0)
     for node in (ME, NEAR):

@@ -1,4 +1,4 @@
-"""Verified results: copies run on other nodes, and the output they agree on counts."""
+"""Tests of result verification: copies run on different nodes, which vote on the output."""
 
 from __future__ import annotations
 
@@ -46,6 +46,7 @@ from tests.bench.votes import Voters, tally
 pytestmark = pytest.mark.usefixtures("no_probes")
 
 T0 = 1_000 * SECOND
+"""The time at which each test starts."""
 
 
 def offers(effects: list[Effect]) -> list[tuple[NodeId, int]]:
@@ -68,7 +69,7 @@ def finish(
 
 
 def place_all(harness: CoordinatorHarness) -> list[Effect]:
-    """The effects until every shard has a node; probed nodes do not answer."""
+    """Run the coordinator's timers for a second, so that unanswered auctions place their shards."""
     effects: list[Effect] = []
     while (at := harness.coordinator.next_deadline()) is not None and at < T0 + SECOND:
         effects += harness.coordinator.wake(at)
@@ -78,7 +79,7 @@ def place_all(harness: CoordinatorHarness) -> list[Effect]:
 def submit_verified(
     harness: CoordinatorHarness, verify: str, **more: object
 ) -> list[tuple[NodeId, int]]:
-    """The nodes that are offered the shard and its copies."""
+    """Submit a job with `verify`, and return the (node, row) of each resulting offer."""
     return offers([*harness.submit(verify=verify, **more), *place_all(harness)])
 
 
@@ -217,7 +218,7 @@ def test_majority_output_is_the_only_majority(outputs: list[Cid]) -> None:
         [ShardRow(holder=str(n), output=cid) for n, cid in enumerate(outputs)],
         len(outputs) // 2 + 1,
     )
-    most = [cid for cid in set(outputs) if outputs.count(cid) > len(outputs) / 2]
+    most = [cid for cid in sorted(set(outputs)) if outputs.count(cid) > len(outputs) / 2]
     assert ([] if best is None else [best]) == most
 
 
@@ -238,7 +239,7 @@ def test_an_outvoted_node_is_suspended_longer_each_time_and_records_are_bounded(
     assert [reputation.count(node) for node in (B, C, D)] == [0, 1, 1]
 
 
-def test_all_runs_of_a_node_are_one_voice() -> None:
+def test_all_runs_of_a_node_are_one_vote() -> None:
     runs = [ShardRow(holder=B, output=OTHER)] * 3 + [ShardRow(holder=C, output=OUT)]
     assert majority_output(runs, 2) is None
     assert verify.nodes_to_ask_again(runs, 0.0) == [C]

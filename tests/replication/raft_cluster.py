@@ -1,4 +1,4 @@
-"""A Raft group of one job, on a network that loses, repeats and delays messages."""
+"""A simulated Raft group for one job, on a network that drops, duplicates and delays messages."""
 
 from __future__ import annotations
 
@@ -15,12 +15,15 @@ from protocols.guard import AppendRows, RaftMessage
 from protocols.types import MILLISECOND, SECOND, JobId, NodeId
 
 JOB = JobId("job")
+"""The id of the job that the group replicates."""
+
 LIGHT_NS = 20 * MILLISECOND
+"""The one-way delay between any two nodes, in the absence of faults."""
 
 
 @dataclass(slots=True)
 class Faults:
-    """Shares of messages that are faulty, and the nodes that are cut off from the others."""
+    """The probabilities of message loss, duplication and delay, and the partitioned nodes."""
 
     loss: float = 0.0
     repeated: float = 0.0
@@ -30,7 +33,7 @@ class Faults:
 
 @dataclass(slots=True)
 class ClusterNode:
-    """A node: its disk outlives its `RaftNode`."""
+    """A simulated node, whose disk survives when a crash destroys its `RaftNode`."""
 
     disk: dict[str, bytes] = field(default_factory=dict)
     raft: RaftNode | None = None
@@ -41,9 +44,10 @@ class ClusterNode:
 
 
 class RaftCluster:
-    """Each result is written by the leader, with a value that no other node would write.
+    """Runs a Raft group in virtual time, and checks its safety after every step.
 
-    Whatever a majority has had once must be in every later state that a majority has.
+    There must be at most one leader per term, and a committed row must be unchanged in every later
+    committed state. Tests propose values that are unique to the leader, so conflicts are visible.
     """
 
     def __init__(self, names: str, seed: int) -> None:
@@ -52,7 +56,7 @@ class RaftCluster:
         self.faults = Faults()
         self.nodes = {NodeId(name): ClusterNode() for name in names}
         self.settled: dict[str, tuple[StateVersion, bytes]] = {}
-        """Every row that a majority has had, and in which state first."""
+        """Every row ever committed, by key: the first state that committed it, and its value."""
         self.leaders: dict[int, NodeId] = {}
         self.terms: set[int] = set()
         self.messages_sent = 0
@@ -73,7 +77,8 @@ class RaftCluster:
     def start(self, node: str) -> RaftNode:
         member = self.nodes[NodeId(node)]
         assert member.raft is None and not member.lost
-        member.raft, member.life = RaftNode(NodeId(node), JOB, self.wait), member.life + 1
+        member.raft = RaftNode(NodeId(node), JOB, self.wait)
+        member.life += 1
         if HEAD_KEY in member.disk:
             rows = {key: value for key, value in member.disk.items() if key != HEAD_KEY}
             member.raft.restore(hard_states.decode(member.disk[HEAD_KEY]), rows, self.now)
@@ -82,16 +87,18 @@ class RaftCluster:
 
     def crash(self, node: str, *, for_good: bool = False) -> None:
         member = self.nodes[NodeId(node)]
-        member.raft, member.life, member.lost = None, member.life + 1, for_good
+        member.raft = None
+        member.life += 1
+        member.lost = for_good
         member.known_until = self.now + BEACON_TTL_NS
 
     def leader(self) -> RaftNode | None:
-        """The leader of the newest term."""
+        """Return the running leader with the highest term, or None if there is no leader."""
         leaders = [self.raft_of(node) for node in self.up() if self.raft_of(node).is_leader]
         return max(leaders, key=lambda raft: raft.hard_state.term, default=None)
 
     def outlives(self, node: str) -> bool:
-        """Whether the members that could commit a state would still be a majority without it."""
+        """Return whether every current membership would keep its quorum if `node` were lost."""
         heads = [
             hard_states.decode(s.disk[HEAD_KEY]) for s in self.nodes.values() if len(s.disk) > 1
         ]
@@ -101,7 +108,7 @@ class RaftCluster:
         return all(head.is_majority(living) for head in heads if head.held >= last)
 
     def perform(self, node: str, output: RaftOutput, *, dies: bool = False) -> None:
-        """Persist, then send; the node may die in between."""
+        """Persist a node's output and send its messages. With `dies`, crash it between the two."""
         me = NodeId(node)
         for key, value in output.rows.items():
             if value is None:
@@ -117,7 +124,8 @@ class RaftCluster:
 
     def _send(self, source: NodeId, to: NodeId, message: RaftMessage) -> None:
         self.messages_sent += 1
-        faults, rng = self.faults, self.rng
+        faults = self.faults
+        rng = self.rng
         if (source in faults.cut_off) != (to in faults.cut_off) or rng.random() < faults.loss:
             return
         for _ in range(1 + (rng.random() < faults.repeated)):
@@ -128,11 +136,11 @@ class RaftCluster:
             heapq.heappush(self._queue, entry)
 
     def _check_committed(self, node: NodeId) -> None:
-        """Check that a committed leader has every row that was ever committed."""
+        """Check that a term has one leader, and that no committed row is lost or changed."""
         raft = self.raft_of(node)
         if raft.is_leader:
             term = raft.hard_state.term
-            assert self.leaders.setdefault(term, node) == node, f"two lead term {term}"
+            assert self.leaders.setdefault(term, node) == node, f"term {term} has two leaders"
         if raft.is_committed and raft.is_leader:
             held = raft.hard_state.held
             for key, (since, value) in self.settled.items():
@@ -144,7 +152,7 @@ class RaftCluster:
             self.terms.add(raft.hard_state.term)
 
     def run(self, seconds: float, deaths: float = 0.0) -> None:
-        """Advance the time. `deaths`: the share of events after which a node dies."""
+        """Advance virtual time. `deaths` is the probability that a message crashes its receiver."""
         until = self.now + round(seconds * SECOND)
         while True:
             wakes = [
@@ -152,7 +160,8 @@ class RaftCluster:
                 for node in self.up()
                 if (due := self.raft_of(node).next_deadline()) is not None
             ]
-            wake, next_message = min(wakes, default=None), self._queue[0] if self._queue else None
+            wake = min(wakes, default=None)
+            next_message = self._queue[0] if self._queue else None
             if (
                 next_message is not None
                 and (wake is None or next_message[0] <= wake[0])
@@ -192,14 +201,15 @@ class RaftCluster:
         while self.now < until:
             self.run(min(0.25, (until - self.now) / SECOND))
             for node in self.up():
-                member, raft = self.nodes[node], self.raft_of(node)
+                member = self.nodes[node]
+                raft = self.raft_of(node)
                 member.membership = member.membership if raft.is_leader else MembershipChange()
                 member.membership.wanted = wanted
                 if raft.is_leader:
                     self.perform(node, member.membership.update(raft, find_replicas, self.now))
 
     def gather(self, names: str) -> None:
-        """The leader makes these the members."""
+        """Have the leader add the nodes in `names` as learners, and then make them the members."""
         raft = self.leader()
         assert raft is not None
         me = raft.me

@@ -1,4 +1,4 @@
-"""Whatever fails, the members of a Raft group agree and lose nothing committed."""
+"""Tests that the members of a Raft group agree and lose no committed row, whatever fails."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.replication.raft_cluster import JOB, RaftCluster
 
 
 def replicated_cluster(names: str = "abc", others: str = "", seed: int = 1) -> RaftCluster:
-    """A cluster in which `a` has started the job and `names` are its members."""
+    """Return a cluster in which `a` has started the job and `names` are the members."""
     cluster = RaftCluster(names + others, seed)
     for name in names + others:
         cluster.start(name)
@@ -26,7 +26,7 @@ def replicated_cluster(names: str = "abc", others: str = "", seed: int = 1) -> R
 
 
 def propose(cluster: RaftCluster, node: str, key: str) -> None:
-    """Propose a value that only this node writes, and only now."""
+    """Propose a row whose value is unique to this node, its term and the current time."""
     raft = cluster.raft_of(node)
     value = f"{node} {raft.hard_state.term} {cluster.now}".encode()
     cluster.perform(node, raft.propose({key: value}, cluster.now))
@@ -34,12 +34,10 @@ def propose(cluster: RaftCluster, node: str, key: str) -> None:
 
 def finish_job(cluster: RaftCluster) -> None:
     """Restart every node that can restart, and check that the job ends on all members."""
-    cluster.faults.cut_off, cluster.faults.loss, cluster.faults.repeated, cluster.faults.delayed = (
-        frozenset(),
-        0,
-        0,
-        0,
-    )
+    cluster.faults.cut_off = frozenset()
+    cluster.faults.loss = 0
+    cluster.faults.repeated = 0
+    cluster.faults.delayed = 0
     for node, member in cluster.nodes.items():
         if member.raft is None and not member.lost:
             cluster.start(node)
@@ -60,7 +58,9 @@ def finish_job(cluster: RaftCluster) -> None:
 
 def random_fault(cluster: RaftCluster) -> None:
     """Inject or repair a random fault."""
-    rng, faults, nodes = cluster.rng, cluster.faults, list(cluster.nodes)
+    rng = cluster.rng
+    faults = cluster.faults
+    nodes = list(cluster.nodes)
     node = rng.choice(nodes)
     member = cluster.nodes[node]
     match rng.randrange(9):
@@ -103,7 +103,7 @@ def test_no_committed_result_changes_or_is_lost_under_random_faults() -> None:
             random_fault(cluster)
         finish_job(cluster)
         terms += len(cluster.terms)
-    assert terms > 100, "others took over, often"
+    assert terms > 100, "the faults should cause many changes of leader"
 
 
 def test_a_new_member_counts_once_it_has_stored_the_state_that_names_it() -> None:
@@ -184,7 +184,7 @@ def test_members_change_only_with_a_majority_of_those_before() -> None:
     cluster.faults.cut_off = frozenset({NodeId("b"), NodeId("c")})
     cluster.perform("a", a.change_members((NodeId("a"), NodeId("d"), NodeId("e")), cluster.now))
     cluster.run(5)
-    assert not a.is_committed, "b and c can still settle something else"
+    assert not a.is_committed, "b and c are still a quorum of the old members"
 
 
 def test_a_vote_outlives_a_crash() -> None:
@@ -209,7 +209,7 @@ def test_a_vote_outlives_a_crash() -> None:
 
 @pytest.mark.parametrize("key", ["shard 1", END_KEY])
 def test_a_leader_restarted_on_an_old_disk_copy_catches_up(key: str) -> None:
-    """It must not keep sending the others a state older than theirs."""
+    """The stale leader must step down instead of sending its followers an older state forever."""
     cluster = replicated_cluster()
     old = dict(cluster.nodes[NodeId("a")].disk)
     propose(cluster, "a", key)

@@ -1,4 +1,4 @@
-"""While most members live, a group has a leader and replaces the members it has lost."""
+"""Tests that a Raft group elects a leader and replaces lost members while it has a quorum."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from tests.replication.raft_cluster import RaftCluster
 from tests.replication.test_raft import finish_job, replicated_cluster
 
 NODES = "abcdefghijklm"
+"""The one-letter names of the nodes in the cluster."""
 
 pauses = st.sampled_from((0.03, 0.1, 1.0, 5.0, 35.0))
 faults = st.sampled_from(("lost", "lost", "lost", "crashed", "back", "cut", "healed"))
@@ -20,7 +21,7 @@ steps = st.lists(
 
 
 def started_cluster(wanted: int, seconds: float) -> RaftCluster:
-    """A cluster in which `a` has started the job and others join."""
+    """Return a cluster in which `a` has started the job and recruited members for `seconds`."""
     cluster = RaftCluster(NODES, seed=wanted)
     for node in NODES:
         cluster.start(node)
@@ -32,7 +33,7 @@ def started_cluster(wanted: int, seconds: float) -> RaftCluster:
 
 
 def apply_fault(cluster: RaftCluster, fault: str, node: str) -> None:
-    """Apply a fault; a node is lost for good only while most members survive it."""
+    """Apply a fault. A node is lost permanently only if the group keeps its quorum without it."""
     member = cluster.nodes[NodeId(node)]
     match fault:
         case "lost" if not member.lost and cluster.outlives(node):
@@ -68,7 +69,7 @@ def test_a_job_ends_while_most_of_its_guardians_live(
 
 
 def test_a_lost_learner_does_not_join_though_it_had_caught_up() -> None:
-    """Four of six learners are lost before they join: with them the group has no majority."""
+    """Four of six learners are lost. Promoting them would leave the group without a quorum."""
     cluster = started_cluster(7, 0.02)
     a = cluster.raft_of("a")
     cluster.run(0.5)
@@ -87,7 +88,7 @@ def test_a_lost_learner_does_not_join_though_it_had_caught_up() -> None:
 
 
 def test_a_member_that_fell_behind_votes_for_an_unknown_member() -> None:
-    """`c` missed that `d` has taken the place of `b`; without `a` the two are the majority."""
+    """`c` missed that `d` replaced `b`. Once `a` is lost, only `c` and `d` can form a quorum."""
     cluster = replicated_cluster("abc", "d")
     a = cluster.raft_of("a")
     cluster.perform("a", a.set_learners((NodeId("d"),), cluster.now))
@@ -108,4 +109,4 @@ def test_a_smaller_membership_is_chosen_where_it_survives_more_losses() -> None:
     assert best_members(members, members[:6], (), 7) == (), (
         "four of six is as good as three of five"
     )
-    assert best_members(members, members[:3], (), 7) == (), "too few to settle a change"
+    assert best_members(members, members[:3], (), 7) == (), "no quorum is left to commit a change"
