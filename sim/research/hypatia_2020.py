@@ -166,7 +166,7 @@ def _steps(histories: Mapping[int, PairHistory]) -> Findings:
         for count, hatch in enumerate(("", "///", "xxx")):
             shares = [np.mean(values == count) for values in missed.values()]
             style = {"color": COLOURS[count], "hatch": hatch, "label": f"{count} missed"}
-            bars = axes.exclude(np.arange(len(missed)) + (count - 1) / 4, shares, 0.25, **style)
+            bars = axes.bar(np.arange(len(missed)) + (count - 1) / 4, shares, 0.25, **style)
             axes.bar_label(bars, fmt="%.3f", fontsize=7)
         axes.set_xticks(range(len(missed)), [f"{step} ms" for step in missed])
         axes.set(xlabel="Time step", ylabel="Fraction of pairs", ylim=(0, 1.1))
