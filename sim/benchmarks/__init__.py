@@ -1,8 +1,12 @@
-"""Placement of jobs beside an oracle and eight simple policies: `meshsim judge`.
+"""Simulated benchmarks that compare meshd's algorithms with alternatives.
 
-528 satellites (constellation.py) get the same jobs (workloads.py) from every policy. meshd's own
-machines are one (meshd_policy.py), the others are in baseline_policies.py. `PlacementRun`
-(placement_run.py) simulates a policy, and scoreboard.py compares them.
+Most modules implement `meshsim judge`, which compares meshd's job placement with an oracle and
+eight baseline policies. Every policy places the same jobs (workloads.py) on 528 satellites
+(constellation.py). meshd_policy.py wraps meshd's own placement code, and baseline_policies.py has
+the other policies. `PlacementRun` (placement_run.py) simulates one policy, and scoreboard.py
+compares the results.
 
-swim.py is a model of memberlist's SWIM, for the experiment `membership-swim`.
+grading.py implements `meshsim grade`, which compares link policies and routing rules.
+moving_clients.py measures handovers of served models. swim.py is a model of memberlist's SWIM for
+the experiment `membership-swim`.
 """

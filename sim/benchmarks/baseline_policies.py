@@ -1,8 +1,9 @@
-"""Policies that meshd's placement is compared with.
+"""Baseline placement policies that meshd's placement is compared with.
 
-`Oracle` knows the state of all satellites at every instant. It is not optimal: each shard goes
-where it ends first, the largest first, whatever comes after. The others are simple rules and those
-of well-known systems, which use gossip (`BeaconPolicy`) or probes (`ProbingPolicy`).
+`Oracle` knows the exact state of all satellites at all times. It is greedy, not optimal: it takes a
+job's shards largest first and puts each where it would finish earliest, ignoring future jobs. The
+other policies are simple heuristics or models of well-known schedulers. They learn about load from
+gossip (`BeaconPolicy`) or from probes (`ProbingPolicy`).
 """
 
 from __future__ import annotations
@@ -20,35 +21,40 @@ from sim.benchmarks.placement_run import PlacementPolicy, PlacementRun
 from sim.benchmarks.workloads import BenchmarkShard
 
 SLOTS_MAX = 4
+"""Largest number of execution slots that a satellite in the placement benchmark can have."""
 
 PROBE_HOPS = 8
+"""Radius in hops within which the `ProbeAll` policy probes every satellite."""
 
 PACKED_SHARE = 0.5
-"""Ray's hybrid policy fills nodes up to this share of their slots before it spreads work."""
+"""Slot utilisation up to which Ray's hybrid policy packs a node before it spreads work."""
 
 LEAST_USED_SHARE = 0.2
-"""Then it draws from this share of all nodes, the least used."""
+"""Fraction of nodes, the least utilised, among which Ray's policy picks at random to
+spread work.
+"""
 
 
 class Oracle(PlacementPolicy):
-    """Knows the state of every slot, and the run time of every shard."""
+    """A greedy policy that knows the state of every slot and the true run time of every shard."""
 
     def __init__(self, run: PlacementRun) -> None:
         self._run = run
         self._speed = np.array([host.speed for host in run.hosts])
         self._free = np.full((SATELLITES, SLOTS_MAX), NEVER_NS)
-        """When each slot has finished all shards given to it."""
+        """Time at which each slot will have finished its assigned shards, by satellite and slot."""
         self._coming: list[dict[int, BenchmarkShard]] = [{} for _ in run.hosts]
-        """Shards that are being sent to a satellite."""
+        """Shards that are assigned to each satellite but have not reached its queue yet."""
         for node, host in enumerate(run.hosts):
             self._free[node, : host.slots] = 0
         self._transfer_ns = sending_ns(run.world.input_bytes)
 
     def work_ns(self, shard: BenchmarkShard) -> int:
+        """Return the run time at speed 1 that this policy assumes for a shard."""
         return shard.work_ns
 
     def left_ns(self, shard: BenchmarkShard, done_ns: int, speed: float) -> int:
-        """The rest of the run time of a shard that has run for `done_ns`."""
+        """Return the remaining run time of a shard that has run for `done_ns` at `speed`."""
         return round(shard.work_ns / speed) - done_ns
 
     def failure_noticed_at(self, home: int, node: int, lapse: Instant, now: Instant) -> Instant:
@@ -79,7 +85,10 @@ class Oracle(PlacementPolicy):
             self._run.offer(shard, home, node, now)
 
     def on_load_changed(self, node: int, now: Instant) -> None:
-        """Update its slots: shards may be late, or begin in another order."""
+        """Recompute when a satellite's slots become free.
+
+        The earlier prediction may be wrong, because shards can start late or out of order.
+        """
         schedule = self._run.schedules[node]
         speed = self._run.hosts[node].speed
         running, waits = schedule.view()
@@ -98,7 +107,7 @@ class Oracle(PlacementPolicy):
 
 
 class EstimateOracle(Oracle):
-    """Knows the state of every slot, but only the estimated run time of a shard."""
+    """An oracle that knows the state of every slot but only the estimated run time of a shard."""
 
     def work_ns(self, shard: BenchmarkShard) -> int:
         return shard.estimate_ns
@@ -111,7 +120,7 @@ class EstimateOracle(Oracle):
 
 
 class BeaconPolicy(PlacementPolicy):
-    """Chooses a node for each shard alone, by the load that gossip reports."""
+    """Base class for policies that place shards one by one, using the load reported by gossip."""
 
     def __init__(self, run: PlacementRun) -> None:
         self._run = run
@@ -125,32 +134,42 @@ class BeaconPolicy(PlacementPolicy):
             self._run.offer(shard, home, node, now)
 
     def choose(self, home: int, waits: np.ndarray, busy: np.ndarray) -> int:
+        """Return the satellite on which to run the next shard.
+
+        Args:
+            home: The satellite at which the job was submitted.
+            waits: Each satellite's last reported wait for a free slot, in ns.
+            busy: Each satellite's last reported number of running and queued shards, plus the
+                shards just placed there.
+        """
         raise NotImplementedError
 
 
 class RandomPolicy(BeaconPolicy):
-    """Any satellite."""
+    """A policy that places each shard on a satellite chosen uniformly at random."""
 
     def choose(self, home: int, waits: np.ndarray, busy: np.ndarray) -> int:
         return self._run.rng.randrange(SATELLITES)
 
 
 class Nearest(BeaconPolicy):
-    """The nearest satellite with a free slot, or else the nearest."""
+    """A policy that picks the nearest satellite with a free slot, or the nearest if all
+    are full.
+    """
 
     def choose(self, home: int, waits: np.ndarray, busy: np.ndarray) -> int:
         return int((self._run.mesh.delay_ns[home] + (busy >= self._slots) * 10**9).argmin())
 
 
 class LeastLoaded(BeaconPolicy):
-    """The fewest shards for each slot, then the nearest."""
+    """A policy that picks the satellite with the fewest shards per slot, breaking ties by delay."""
 
     def choose(self, home: int, waits: np.ndarray, busy: np.ndarray) -> int:
         return int((busy / self._slots + self._run.mesh.delay_ns[home] / 10**12).argmin())
 
 
 class SunFirst(LeastLoaded):
-    """The least loaded of the sunlit satellites."""
+    """A policy that picks the least loaded satellite among those in sunlight."""
 
     def choose(self, home: int, waits: np.ndarray, busy: np.ndarray) -> int:
         dark = np.where(self._run.mesh.sunlit, 0, 10**6)
@@ -158,7 +177,11 @@ class SunFirst(LeastLoaded):
 
 
 class RayStyle(BeaconPolicy):
-    """Fills nearby nodes up to half, then draws from the least used."""
+    """A model of Ray's hybrid scheduling policy.
+
+    It picks the nearest satellite that is less than half full. If there is none, it picks at random
+    among the least utilised satellites.
+    """
 
     def choose(self, home: int, waits: np.ndarray, busy: np.ndarray) -> int:
         used = busy / self._slots
@@ -173,13 +196,16 @@ class RayStyle(BeaconPolicy):
 
 
 class ProbingPolicy(PlacementPolicy):
-    """Asks some nodes for their queues. Each shard goes to the node that would finish it first."""
+    """Base class for policies that probe the queues of some satellites before placing a job.
+
+    Each shard goes to the probed satellite that is expected to finish it first.
+    """
 
     def __init__(self, run: PlacementRun) -> None:
         self._run = run
 
     def probe_targets(self, home: int, shards: int) -> list[list[int]]:
-        """The nodes to ask for each shard."""
+        """Return one list of satellites to probe for each of a job's `shards` shards."""
         raise NotImplementedError
 
     def place(self, home: int, shards: Sequence[BenchmarkShard], now: Instant) -> None:
@@ -218,27 +244,32 @@ class ProbingPolicy(PlacementPolicy):
     def _end(
         self, home: int, shard: BenchmarkShard, node: int, free: dict[int, list[int]], now: Instant
     ) -> int:
+        """Estimate when a shard would finish on `node`, from the probe replies in `free`."""
         ready = now + 3 * self._run.mesh.delays[home][node]
         begin = max(free[node][0] if node in free else now, ready)
         return begin + round(shard.estimate_ns / self._run.hosts[node].speed)
 
 
 class PowerOfTwoChoices(ProbingPolicy):
-    """Asks two random nodes for each shard (Mitzenmacher, 2001)."""
+    """A policy that probes two random satellites for each shard (Mitzenmacher, 2001)."""
 
     def probe_targets(self, home: int, shards: int) -> list[list[int]]:
         return [self._run.rng.sample(range(SATELLITES), 2) for _ in range(shards)]
 
 
 class Sparrow(ProbingPolicy):
-    """As above, but all shards of a job share the answers (Ousterhout and others, 2013)."""
+    """A model of Sparrow's batch sampling (Ousterhout et al., 2013).
+
+    It probes two random satellites per shard, and all shards of a job choose from the pooled
+    replies.
+    """
 
     def probe_targets(self, home: int, shards: int) -> list[list[int]]:
         return [self._run.rng.sample(range(SATELLITES), 2 * shards)] * shards
 
 
 class ProbeAll(ProbingPolicy):
-    """Asks all nodes within eight hops."""
+    """A policy that probes every satellite within eight hops of the job's submitter."""
 
     def probe_targets(self, home: int, shards: int) -> list[list[int]]:
         near = np.flatnonzero(self._run.mesh.hops[home] <= PROBE_HOPS).tolist()

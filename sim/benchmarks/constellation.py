@@ -1,4 +1,7 @@
-"""528 satellites in a +Grid at one instant, the cities below, and links with queues."""
+"""The network of the placement benchmark: 528 satellites in a +Grid, frozen at one instant.
+
+The module also assigns an access satellite to each city and models queueing on links.
+"""
 
 from __future__ import annotations
 
@@ -16,18 +19,34 @@ from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant
 from sim.engine.random_streams import random_fraction
 
 PLANES = 24
+"""Number of orbital planes in the benchmark constellation."""
+
 SLOTS = 22
+"""Number of satellites in each orbital plane of the benchmark constellation."""
+
 SATELLITES = PLANES * SLOTS
+"""Total number of satellites in the benchmark constellation."""
+
 ALTITUDE_KM = 550.0
+"""Orbit altitude of the benchmark constellation."""
+
 INCLINATION_DEG = 53.0
+"""Orbit inclination of the benchmark constellation."""
+
 CITIES = 40
+"""Number of cities that submit jobs, taken from the start of Hypatia's city list."""
+
 RATE_BPS = 25_000_000_000
+"""Capacity of every inter-satellite link in the benchmark, in each direction."""
 
 FloatArray = NDArray[np.float64]
 
 
 class ConstellationSnapshot:
-    """Light times and shortest paths between all satellites at one instant."""
+    """Propagation delays and shortest paths between all satellites, frozen at one instant.
+
+    The seed determines the position of the constellation relative to the cities.
+    """
 
     def __init__(self, seed: int) -> None:
         where = _positions(random_fraction(seed, "sky"))
@@ -37,38 +56,43 @@ class ConstellationSnapshot:
         graph = csr_matrix((light_ns, (ends[:, 0], ends[:, 1])), (SATELLITES, SATELLITES))
         delays_ns, self._before = dijkstra(graph, directed=False, return_predecessors=True)
         self.delay_ns: NDArray[np.int64] = np.rint(delays_ns).astype(np.int64)
+        """Matrix of one-way delays along the shortest path between any two satellites."""
         self.hops = np.rint(dijkstra(graph, directed=False, unweighted=True)).astype(np.int64)
         self.delays: list[list[int]] = self.delay_ns.tolist()
+        """The `delay_ns` matrix as nested lists, which are faster for single lookups."""
         self.access = [int(np.argmax(where @ city)) for city in _cities()]
-        """The satellite with the highest elevation over each city."""
+        """Access satellite of each city, which is the one with the highest elevation."""
         self.sunlit = _sunlit(where)
         self.east: list[float] = (np.arctan2(where[:, 1], where[:, 0]) / (2 * np.pi)).tolist()
-        """Longitudes, in turns from under the Sun."""
+        """Each satellite's longitude east of the subsolar point, as a fraction of a circle."""
         self.light: dict[tuple[int, int], tuple[int, int]] = {}
-        """Number and light time of each link, by direction."""
+        """Index and propagation delay in ns of each directed link, keyed by (from, to)."""
         for number, (a, b) in enumerate(ends.tolist()):
             self.light[a, b] = (2 * number, int(light_ns[number]))
             self.light[b, a] = (2 * number + 1, int(light_ns[number]))
         self.links = 2 * len(ends)
+        """Number of directed links."""
         self._paths: dict[tuple[int, int], list[tuple[int, int]]] = {}
         self._trees: dict[int, tuple[list[tuple[int, int, int, int]], NDArray[np.int64]]] = {}
 
     def links_between(self, a: int, b: int) -> list[tuple[int, int]]:
-        """The links of the shortest path, as numbers with light times."""
+        """Return the shortest path from `a` to `b` as (link index, delay in ns) pairs."""
         if (a, b) not in self._paths:
             self._paths[a, b] = [self.light[hop] for hop in pairwise(self.path(a, b))]
         return self._paths[a, b]
 
     def path(self, a: int, b: int) -> list[int]:
-        """The satellites of the shortest path, both ends included."""
+        """Return the satellites on the shortest path from `a` to `b`, including both ends."""
         stops = [b]
         while stops[-1] != a:
             stops.append(int(self._before[a, stops[-1]]))
         return stops[::-1]
 
     def tree(self, home: int) -> tuple[list[tuple[int, int, int, int]], NDArray[np.int64]]:
-        """The shortest-path tree as (satellite, predecessor, link, light time), the nearest first;
-        and the first hop to each satellite.
+        """Return the shortest-path tree rooted at `home`, and the first hop to each satellite.
+
+        The tree is a list of (satellite, predecessor, link index, link delay in ns), ordered by
+        distance from `home`.
         """
         if home not in self._trees:
             steps = []
@@ -82,25 +106,25 @@ class ConstellationSnapshot:
 
 
 def sending_ns(size_bytes: int) -> Duration:
-    """Transmission time on a link."""
+    """Return the time that it takes to transmit `size_bytes` at the benchmark's link rate."""
     return size_bytes * 8 * SECOND // RATE_BPS
 
 
 class LinkQueues:
-    """Links that transmit files in the order of their arrival."""
+    """A first-in, first-out transmit queue for each directed link. Files are sent whole."""
 
     def __init__(self, mesh: ConstellationSnapshot) -> None:
         self._mesh = mesh
         self._free: list[Instant] = [0] * mesh.links
 
     def enter(self, link: int, size_bytes: int, now: Instant) -> Instant:
-        """Queue a file at a link. Returns when its first byte leaves."""
+        """Queue a file on a link and return the time at which its first byte is transmitted."""
         begins = max(self._free[link], now)
         self._free[link] = begins + sending_ns(size_bytes)
         return begins
 
     def heads(self, home: int, now: Instant) -> NDArray[np.int64]:
-        """When a first byte that is sent now would arrive at each satellite."""
+        """Return when the first byte of a file sent now from `home` would reach each satellite."""
         free = self._free
         heads = [now] * SATELLITES
         for node, before, link, light_ns in self._mesh.tree(home)[0]:
@@ -111,12 +135,16 @@ class LinkQueues:
 
 @lru_cache(4)
 def snapshot_of(seed: int) -> ConstellationSnapshot:
-    """Cached, for all runs of a seed."""
+    """Return the constellation snapshot for a seed, cached so that runs with that seed share it."""
     return ConstellationSnapshot(seed)
 
 
 def _positions(turn: float) -> FloatArray:
-    """Positions in km of a Walker delta, turned by `turn` relative to the cities."""
+    """Return the satellite positions in km of a Walker delta constellation.
+
+    Args:
+        turn: The rotation of the constellation relative to the cities, as a fraction of a circle.
+    """
     plane, slot = np.divmod(np.arange(SATELLITES), SLOTS)
     node = 2 * np.pi * (plane / PLANES + turn)
     along = 2 * np.pi * (slot / SLOTS + plane / SATELLITES + 7 * turn)
@@ -135,7 +163,11 @@ def _positions(turn: float) -> FloatArray:
 
 
 def _links() -> NDArray[np.int64]:
-    """Links ahead in the plane and to the next; from the last plane to the first, a slot on."""
+    """Return the +Grid links as pairs of satellites.
+
+    Each satellite links to the next one in its plane and to the same slot in the next plane. Links
+    from the last plane to the first are shifted by one slot, to match the Walker phasing.
+    """
     links = []
     for plane in range(PLANES):
         for slot in range(SLOTS):
@@ -155,6 +187,9 @@ def _cities() -> FloatArray:
 
 
 def _sunlit(where: FloatArray) -> NDArray[np.bool_]:
-    """Outside the cylinder behind the Earth. The Sun is over the equator at longitude 0."""
+    """Return whether each position is outside the Earth's shadow, modelled as a cylinder.
+
+    The Sun is above the equator at longitude 0.
+    """
     aside = np.hypot(where[:, 1], where[:, 2])
     return np.asarray((where[:, 0] > 0) | (aside > EARTH_RADIUS_KM))

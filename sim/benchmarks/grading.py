@@ -1,7 +1,8 @@
-"""Link policies and routing rules of a user beside the built-in ones, on the same questions.
+"""Comparison of a user's link policies and routing rules with the built-in ones.
 
-A question is a pair of stations and an instant. Its answer is the way of one packet through an
-empty mesh. A packet that is not delivered counts as infinitely late and far.
+This implements `meshsim grade`. Every combination routes the same test packets, one for each pair
+of ground stations and each instant, through an otherwise idle mesh. An undelivered packet counts as
+having infinite delay and hop count.
 """
 
 from __future__ import annotations
@@ -29,46 +30,64 @@ from protocols.bounds import HOP_LIMIT_MAX
 from protocols.types import HOUR, MILLISECOND, SECOND, Duration, Instant
 
 LIFETIME_NS = 2 * SECOND
-"""A packet that takes longer is not delivered: light goes 15 times around the Earth in it."""
+"""Delay above which a packet counts as undelivered. Light circles the Earth 15 times in it."""
 
 BUILT_IN_RULES = ("delay", "hops")
+"""Names of the built-in routing rules: earliest arrival, and fewest hops."""
 
 Pair = tuple[int, int]
+"""Site indices of a packet's source and destination."""
 
 
 class GradedPath(NamedTuple):
-    """The sites of a path, none without one; its delay; the sites whose links were read."""
+    """The route that a routing rule found for one test packet."""
 
     path: tuple[int, ...]
+    """Sites on the route, including both ends. Empty if the packet was not delivered."""
     delay_ns: Duration
     sites_read: int
+    """Largest number of sites whose links the rule read for one routing decision."""
 
 
 @dataclass(frozen=True, slots=True)
 class Grade:
-    """One link policy under one routing rule. None: so many are undelivered that there is none."""
+    """The metrics of one link policy combined with one routing rule.
+
+    A quantile is None if so many packets were undelivered that it is infinite.
+    """
 
     links: str
+    """Name of the link policy."""
     routing: str
+    """Name of the routing rule."""
     packets: int
     delivered: float
+    """Fraction of the test packets that were delivered."""
     stretch_median: float | None
+    """Median ratio of a packet's one-way delay to the light time along the great circle."""
     stretch_p95: float | None
-    """One-way delay over that of light along the great circle."""
+    """95th percentile of the ratio of one-way delay to the light time along the great circle."""
     hops_median: float | None
     route_changes_per_pair_hour: float
     sites_read: int
-    """The state of a rule: the most sites whose links it has read for one decision."""
+    """Largest number of sites whose links the rule read for one routing decision.
+
+    This measures how much network state the rule needs.
+    """
     acquisitions_per_satellite_hour: float
-    """The state of a policy: how often a terminal turns to a new peer."""
+    """Rate at which laser terminals acquire a new peer, which measures topology churn."""
     plan_s: float
+    """CPU time taken to build the contact plan."""
     route_ms: float
-    """Processor time: of the contact plan, and for one packet from end to end."""
+    """Mean CPU time taken to route one packet from source to destination."""
 
 
 @dataclass(frozen=True, slots=True)
 class Exam:
-    """What all are asked."""
+    """The test set on which all link policies and routing rules are compared.
+
+    One packet is routed for each pair of ground stations at each instant.
+    """
 
     sky: Sky
     pairs: Sequence[Pair]
@@ -80,50 +99,58 @@ class Exam:
         rules: Sequence[str | UserFunction],
         advance: Callable[[float], None],
     ) -> Iterator[Grade]:
-        """The grade of each rule over the links of a policy. Raises InputError "bad-function"."""
+        """Build the contact plan for a link policy, and yield the grade of each routing rule on it.
+
+        Args:
+            rules: Names from `BUILT_IN_RULES`, or users' functions.
+            advance: A progress callback, called with the fraction of the work that is done.
+
+        Raises:
+            InputError: "bad-function" if a user's link policy or routing rule fails.
+        """
         began = time.process_time()
         plan = build_plan(self.sky, policy, self.instants.start, self.instants.stop + LIFETIME_NS)
         plan_s = time.process_time() - began
         for number, rule in enumerate(rules):
             find = _finder(plan, rule)
-            ways = []
+            routes = []
             began = time.process_time()
             for at in self.instants:
-                ways.append([find(pair, at) for pair in self.pairs])
-                advance((number + len(ways) / len(self.instants)) / len(rules))
+                routes.append([find(pair, at) for pair in self.pairs])
+                advance((number + len(routes) / len(self.instants)) / len(rules))
             seconds = plan_s, time.process_time() - began
-            yield self._grade(plan, (policy.name, str(rule)), ways, seconds)
+            yield self._grade(plan, (policy.name, str(rule)), routes, seconds)
 
     def _grade(
         self,
         plan: ContactPlan,
         names: tuple[str, str],
-        ways: list[list[GradedPath]],
+        routes: list[list[GradedPath]],
         seconds: tuple[float, float],
     ) -> Grade:
         ground_ms = [great_circle_rtt_ms(plan, *pair, plan.start) / 2 for pair in self.pairs]
-        every = [way for row in ways for way in row]
+        every = [route for row in routes for route in row]
         stretch = [
-            way.delay_ns / MILLISECOND / max(least_ms, 1e-6) if way.path else math.inf
-            for row in ways
-            for way, least_ms in zip(row, ground_ms, strict=True)
+            route.delay_ns / MILLISECOND / max(least_ms, 1e-6) if route.path else math.inf
+            for row in routes
+            for route, least_ms in zip(row, ground_ms, strict=True)
         ]
         changes = sum(
             before.path != after.path
-            for rows in pairwise(ways)
+            for rows in pairwise(routes)
             for before, after in zip(*rows, strict=True)
         )
-        hours = max(1, len(ways) - 1) * self.instants.step / HOUR
+        hours = max(1, len(routes) - 1) * self.instants.step / HOUR
         lasers = topology_metrics(plan, self.sky.n_satellites)
         return Grade(
             *names,
             packets=len(every),
-            delivered=sum(bool(way.path) for way in every) / len(every),
+            delivered=sum(bool(route.path) for route in every) / len(every),
             stretch_median=_quantile(stretch, 0.5),
             stretch_p95=_quantile(stretch, 0.95),
-            hops_median=_quantile([len(w.path) - 1 if w.path else math.inf for w in every], 0.5),
+            hops_median=_quantile([len(r.path) - 1 if r.path else math.inf for r in every], 0.5),
             route_changes_per_pair_hour=changes / len(self.pairs) / hours,
-            sites_read=max(way.sites_read for way in every),
+            sites_read=max(route.sites_read for route in every),
             acquisitions_per_satellite_hour=lasers.acquisitions_per_satellite_hour,
             plan_s=seconds[0],
             route_ms=1e3 * seconds[1] / len(every),
@@ -136,18 +163,19 @@ def _quantile(values: list[float], share: float) -> float | None:
 
 
 def _finder(plan: ContactPlan, rule: str | UserFunction) -> Callable[[Pair, Instant], GradedPath]:
+    """Return a function that routes one packet by `rule`, within the lifetime and hop limits."""
     if isinstance(rule, UserFunction):
         check_rule(replace(plan, routing=rule))
         find = partial(_by_rule, OwnRule(plan, rule))
     else:
         find = partial(_earliest if rule == "delay" else _fewest_hops, plan)
 
-    def way(pair: Pair, at: Instant) -> GradedPath:
+    def find_within_limits(pair: Pair, at: Instant) -> GradedPath:
         found = find(pair, at)
         is_lost = found.delay_ns > LIFETIME_NS or len(found.path) > HOP_LIMIT_MAX + 1
         return found._replace(path=()) if is_lost else found
 
-    return way
+    return find_within_limits
 
 
 def _by_rule(rule: OwnRule, pair: Pair, at: Instant) -> GradedPath:

@@ -1,4 +1,4 @@
-"""meshd's own placement as a policy, by the machines that daemons run."""
+"""Adapter that runs the daemon's own placement code as a policy in the placement benchmark."""
 
 from __future__ import annotations
 
@@ -29,12 +29,14 @@ from sim.benchmarks.workloads import BenchmarkShard
 from sim.engine.random_streams import random_stream
 
 KIND: Kind = "onnx"
+"""Job kind that every benchmark shard has and every satellite supports."""
+
 CONTACT = Contact(0, 0, NEVER_NS, RATE_BPS)
-"""With any neighbour at any time."""
+"""A permanent contact at the benchmark's link rate, reported to `LinkLoad` for any neighbour."""
 
 
 class RouterStub:
-    """The part of a satellite's router that `LoadTable` and `TransferCosts` use."""
+    """A stand-in for a satellite's router, with only what `LoadTable` and `TransferCosts` need."""
 
     def __init__(
         self, run: PlacementRun, home: int, names: list[NodeId], link_load: LinkLoad
@@ -63,6 +65,7 @@ class RouterStub:
 
     @property
     def suspects(self) -> set[NodeId]:
+        """The failed satellites whose failure this satellite has learned of by now."""
         run = self._run
         home = self._home
         return {
@@ -71,7 +74,9 @@ class RouterStub:
 
 
 class SubmitterState:
-    """The scheduler of one satellite."""
+    """The placement state of a satellite that submits jobs: known loads, link costs and
+    auctions.
+    """
 
     def __init__(
         self, run: PlacementRun, home: int, names: list[NodeId], link_load: LinkLoad
@@ -86,11 +91,11 @@ class SubmitterState:
         self.auctions = Auctioneer(random_stream(run.seed, "judge", "auctions", home))
         for name, host in zip(names, run.hosts, strict=True):
             idle = Beacon(host.slots, 0, 0, 0, host.speed, (KIND,))
-            self.loads.set_idle_beacon(name, idle, 0)  # as presence records do
+            self.loads.set_idle_beacon(name, idle, 0)  # a daemon learns this from presence records
         self._newest = np.full(len(names), -1)
 
     def read_beacons(self, now: Instant) -> None:
-        """Handle the beacons that have arrived since the last call."""
+        """Update the load table with the newest beacons that have arrived since the last call."""
         run = self._run
         numbers = run.latest_beacons(self._home, now)
         for node in np.flatnonzero(numbers > self._newest).tolist():
@@ -104,10 +109,14 @@ class SubmitterState:
 
 
 class MeshdPolicy(PlacementPolicy):
-    """Carries probes, bids and offers between the machines, each with its light time."""
+    """meshd's placement: auctions based on probes and bids, plus work stealing.
+
+    Decisions are made by the classes that the daemon uses. This class delivers their probes, bids
+    and offers, each after the propagation delay of its path.
+    """
 
     uses_power = True
-    """Whether the energy cost of a run counts."""
+    """Whether placement takes the energy cost of running a shard into account."""
 
     def __init__(self, run: PlacementRun) -> None:
         self._run = run
@@ -121,7 +130,11 @@ class MeshdPolicy(PlacementPolicy):
         }
 
     def failure_noticed_at(self, home: int, node: int, lapse: Instant, now: Instant) -> Instant:
-        """As in `JobCoordinator`; offers made later wait for the end of their leases."""
+        """Return the earlier of lease expiry and the time at which `home` learns of the failure.
+
+        As in `JobCoordinator`, a shard offered after the failure became known is only noticed as
+        lost when its lease expires.
+        """
         gone_at = self._run.failure_known_at(home, node)
         return min(lapse, gone_at) if gone_at > now else lapse
 
@@ -154,7 +167,9 @@ class MeshdPolicy(PlacementPolicy):
         self._offer_results(home, now)
 
     def _announce(self, home: int, node: int, size_bytes: int, now: Instant) -> Duration:
-        """Announce a transfer to the links of a path. Returns for how long they are busy."""
+        """Announce a transfer to each link from `home` to `node`, and return the longest queue
+        delay.
+        """
         hint = TransferHint(size_bytes)
         for here, there in pairwise(self._run.mesh.path(home, node)):
             hint = self._link_loads[here].announce(hint, self._names[there], now)
@@ -163,7 +178,7 @@ class MeshdPolicy(PlacementPolicy):
     def _on_probe(
         self, node: int, home: int, probe: Probe, behind_ns: Duration, now: Instant
     ) -> None:
-        """Answer as `ShardRunner` does."""
+        """Reply to a probe with a bid and reserve capacity for it, as `ShardRunner` does."""
         run = self._run
         if node in run.dead:
             return
@@ -186,6 +201,7 @@ class MeshdPolicy(PlacementPolicy):
         self._offer_results(home, now)
 
     def _offer_results(self, home: int, now: Instant) -> None:
+        """Offer the shards of finished auctions to the winners. Retry unplaced shards after 1 s."""
         submitter = self._submitters[home]
         for auction in submitter.auctions.take_results():
             for index, node in auction.nodes.items():
@@ -204,6 +220,9 @@ class MeshdPolicy(PlacementPolicy):
     # --- stealing -------------------------------------------------------------------------------
 
     def on_idle(self, node: int, now: Instant) -> None:
+        """Send a steal request to the nearby satellite whose queued shards would gain
+        most, if any.
+        """
         run = self._run
         delays = self._run.mesh.delays[node]
         numbers = run.latest_beacons(node, now).tolist()
@@ -218,6 +237,9 @@ class MeshdPolicy(PlacementPolicy):
             run.call_at(now + delays[int(victim)], self._on_steal, int(victim), node)
 
     def _on_steal(self, node: int, thief: int, now: Instant) -> None:
+        """Handle a steal request at the victim, which tells the submitter of a shard it can give
+        up.
+        """
         run = self._run
         delays = run.mesh.delays[node]
         key = run.schedules[node].stealable(run.schedules[thief].speed, 4 * delays[thief], now)
@@ -228,7 +250,9 @@ class MeshdPolicy(PlacementPolicy):
     def _on_yield(
         self, key: tuple[BenchmarkShard, int], node: int, thief: int, now: Instant
     ) -> None:
-        """The scheduler offers the shard to the thief, and releases it at the other satellite."""
+        """Complete a steal at the submitter: offer the shard to the thief and cancel it
+        at `node`.
+        """
         shard, attempt = key
         if shard.attempt != attempt:
             return
@@ -244,6 +268,6 @@ class MeshdPolicy(PlacementPolicy):
 
 
 class MeshdWithoutPower(MeshdPolicy):
-    """The same machines, without the energy cost of runs."""
+    """meshd's placement with energy costs ignored, to measure the benefit of considering them."""
 
     uses_power = False

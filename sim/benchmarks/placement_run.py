@@ -1,7 +1,7 @@
-"""Simulates how one policy places the jobs of one workload, power included.
+"""Simulation of one placement policy on one workload, including power and failures.
 
-`PlacementRun` is a discrete-event simulation of 528 satellites that run shards as daemons do. It
-asks a `PlacementPolicy` where each shard goes, and returns a `PolicyScore`.
+`PlacementRun` is a discrete-event simulation of 528 satellites that queue and run shards as daemons
+do. It asks a `PlacementPolicy` where to run each shard, and returns a `PolicyScore`.
 """
 
 from __future__ import annotations
@@ -42,61 +42,83 @@ from sim.benchmarks.workloads import (
 from sim.engine.random_streams import random_stream
 
 CRAFT = SPACECRAFT["bench"]
-"""With all slots busy its battery lasts for half a night, and it overheats in seconds."""
+"""Spacecraft model for the workloads that limit power.
+
+With all slots busy, its battery lasts for half of an eclipse and it overheats within seconds.
+"""
 
 DAYS = 10
-"""Periods of sunlight and night that are computed."""
+"""Number of day-night cycles for which each satellite's sunlight is precomputed."""
 
 FAILED_NS = 15 * SECOND
+"""Time for which a failed satellite stays down before it recovers."""
+
 HOP_NS = SECOND // 4
-"""Delay of gossip at each hop, added to the light time."""
+"""Time that gossip waits at each hop, in addition to the propagation delay."""
 
 HANDED_BACK_NS = SECOND // 100
-"""Least delay before a returned shard is placed again, so that time goes on."""
+"""Minimum delay before a shard that was stopped for lack of power is placed again.
+
+Without it, a shard could be placed and returned at its own submitter forever at one instant.
+"""
 
 PROGRAM = "shard"
-"""All shards run the same program."""
+"""Program name under which run times are learned. All benchmark shards share it."""
 
 Call: TypeAlias = Callable[..., None]
 ShardAttempt: TypeAlias = tuple[BenchmarkShard, int]
+"""A shard and an attempt number, which together identify one placement of that shard."""
 
 
 class PlacementPolicy(Protocol):
-    """Calls `PlacementRun.offer` for each shard, at once or after messages of its own."""
+    """The interface of a policy that decides on which satellite each shard runs.
+
+    A policy must call `PlacementRun.offer` for each shard, either immediately or after exchanging
+    messages of its own. `home` is always the satellite at which a job was submitted.
+    """
 
     def failure_noticed_at(self, home: int, node: int, lapse: Instant, now: Instant) -> Instant:
-        """When `home` notices that the holder of a shard has failed. Its lease ends at `lapse`."""
+        """Return the time at which `home` notices that a shard was lost on the failed `node`.
+
+        The default is `lapse`, the time at which the shard's lease expires.
+        """
         return lapse
 
     def place(self, home: int, shards: Sequence[BenchmarkShard], now: Instant) -> None:
-        """Find satellites for shards of a job that was submitted at `home`."""
+        """Choose satellites for shards of a job that was submitted at satellite `home`."""
 
     def on_idle(self, node: int, now: Instant) -> None:
-        """A satellite has no more work."""
+        """Handle a satellite finishing a shard and having no more shards in its queue."""
 
     def on_load_changed(self, node: int, now: Instant) -> None:
-        """Work has begun or ended at a satellite."""
+        """Handle a change in the shards that are queued or running at a satellite."""
 
     def on_finished(self, home: int, node: int, shard: BenchmarkShard, now: Instant) -> None:
-        """`home` has learned that a shard has ended."""
+        """Handle the arrival at `home` of the message that a shard has finished on `node`."""
 
 
 @dataclass(slots=True)
 class PolicyScore:
-    """The result of a policy."""
+    """The metrics of one placement policy in one simulation run."""
 
     mean_s: float
+    """Mean time from the submission of a job to the arrival of its last result."""
     p99_s: float
+    """99th percentile of the time from the submission of a job to its last result."""
     missed: float
-    """Share of jobs that ended after their deadline."""
+    """Fraction of jobs that finished after their deadline."""
     messages: float
-    """For each shard."""
+    """Mean number of control messages sent per shard."""
     battery: float = 0.0
-    """Share of the energy for work that came from batteries."""
+    """Fraction of the energy used by shards that came from batteries."""
 
 
 class PlacementRun:
-    """Events are calls at instants. Those of one instant run in the order of `call_at`."""
+    """A discrete-event simulation of one placement policy with one workload and seed.
+
+    Events are callbacks scheduled with `call_at`. Events at the same instant run in the order in
+    which they were scheduled.
+    """
 
     def __init__(
         self, world: PlacementWorkload, seed: int, policy: Callable[[PlacementRun], PlacementPolicy]
@@ -110,14 +132,15 @@ class PlacementRun:
             SlotSchedule(host.slots, host.speed) for host in self.hosts
         ]
         lights = lights_of(world, self.mesh)
-        self.sky, self.supplies = SunlightPlan(lights), supplies_of(world, self.hosts, lights)
+        self.sky = SunlightPlan(lights)
+        self.supplies = supplies_of(world, self.hosts, lights)
         self.power_states: list[tuple[float, Power | None]] = [(1.0, None)] * SATELLITES
-        """For each satellite the factor of its speed, and the power state that it reports."""
+        """Each satellite's current speed factor and the power state that its beacons report."""
         self._used = Usage(0.0, 0.0)
         self.estimates = [RuntimeEstimates() for _ in self.hosts]
-        """Run times that each satellite has learned."""
+        """The run-time estimator of each satellite, which learns from the jobs submitted there."""
         self.dead: dict[int, Instant] = {}
-        """Failed satellites, and when they failed."""
+        """Failure time of each satellite that is currently down."""
         self.rng = random_stream(seed, "judge", "policy")
         self.messages = 0
         self.now: Instant = 0
@@ -131,10 +154,11 @@ class PlacementRun:
         self._policy = policy(self)
 
     def call_at(self, instant: Instant, call: Call, *arguments: Any) -> None:
+        """Schedule `call(*arguments, now)` to run at the simulated time `instant`."""
         heapq.heappush(self._events, (instant, next(self._numbers), call, arguments))
 
     def run(self) -> PolicyScore:
-        """Run until all jobs that count are done."""
+        """Simulate until all jobs of the measurement window have finished, and return the score."""
         jobs = jobs_of(self.world, self.seed, self.hosts)
         for job in jobs:
             job.home = self.mesh.access[job.city]
@@ -156,23 +180,26 @@ class PlacementRun:
         )
 
     def step_while(self, condition: Callable[[], bool]) -> None:
-        """Handle events while a condition holds."""
+        """Process events in time order for as long as `condition()` is true."""
         while condition():
             self.now, _, call, arguments = heapq.heappop(self._events)
             call(*arguments, self.now)
 
     def expect(self, shard: BenchmarkShard) -> Duration:
-        """The run time at speed 1 that the satellite of its job expects."""
+        """Return a shard's run time at speed 1, as predicted by the satellite that submitted it."""
         return self.estimates[shard.job.home].expect(PROGRAM, shard.estimate_ns)
 
     # --- the path of a shard --------------------------------------------------------------------
 
     def offer(self, shard: BenchmarkShard, home: int, node: int, now: Instant) -> None:
-        """Offer a shard to a satellite. Every message takes the light time of its path."""
+        """Start a new attempt of a shard by sending an offer from `home` to `node`.
+
+        The offer and each later message arrive after the propagation delay of their path.
+        """
         shard.attempt += 1
         shard.node = node
         shard.expected_ns = self.expect(shard)
-        self.messages += 3  # with Accept and Finished
+        self.messages += 3  # Offer, Accept and Finished
         self.call_at(now + self.mesh.delays[home][node], self._offered, shard, shard.attempt, node)
 
     def _offered(self, shard: BenchmarkShard, attempt: int, node: int, now: Instant) -> None:
@@ -201,10 +228,13 @@ class PlacementRun:
         self._start(node, now)
 
     def _start(self, node: int, now: Instant) -> None:
+        """Start the satellite's queued shards for which inputs, a slot and power are available."""
         speeds: dict[ShardAttempt, float] = {}
 
         def affords(key: ShardAttempt) -> bool:
-            """Whether there is power for it, as `ShardRunner` asks."""
+            """Request power for a shard, as `ShardRunner` does, and return whether it was
+            granted.
+            """
             expected_ns = round(key[0].expected_ns / self.hosts[node].speed)
             speed = self.supplies[node].begin(_run_name(key), expected_ns, now)
             speeds[key] = self.hosts[node].speed * (speed or 0.0)
@@ -215,7 +245,7 @@ class PlacementRun:
         self._update_power(node, now)
 
     def _update_power(self, node: int, now: Instant) -> None:
-        """Update a satellite's power state, and schedule the next check."""
+        """Update a satellite's power state and speed, and schedule its next power check."""
         if self.world.crafts:
             self.power_states[node] = self.supplies[node].reported(now)
             self.schedules[node].speed = self.hosts[node].speed * self.power_states[node][0]
@@ -225,7 +255,7 @@ class PlacementRun:
                 self.call_at(max(now, due), self._check_power, node)
 
     def _check_power(self, node: int, now: Instant) -> None:
-        """Shards without power are returned, and placed again."""
+        """Stop the shards that exceed a satellite's power budget, and have them placed again."""
         if self._power_checks[node] > now:
             return
         self._power_checks[node] = -1
@@ -241,7 +271,7 @@ class PlacementRun:
         self._start(node, now)
 
     def _end(self, key: ShardAttempt, node: int, now: Instant) -> None:
-        """Free the slot of a shard, and count the energy that it used."""
+        """Free a shard's slot and add the energy that it used to the run's total."""
         self.schedules[node].end(key)
         used = self.supplies[node].end(_run_name(key), now) or Usage(0.0, 0.0)
         self._used = Usage(*(a + b for a, b in zip(self._used, used, strict=True)))
@@ -265,7 +295,7 @@ class PlacementRun:
             self._policy.on_idle(node, now)
 
     def release(self, key: ShardAttempt, node: int, now: Instant) -> None:
-        """A satellite drops a shard that another has taken over."""
+        """Remove a shard from `node` after another satellite has stolen it."""
         self._end(key, node, now)
         self._start(node, now)
         self._policy.on_load_changed(node, now)
@@ -278,7 +308,13 @@ class PlacementRun:
         call: Call,
         *arguments: Any,
     ) -> None:
-        """Send a file, and call when its last byte arrives. Satellites forward bytes at once."""
+        """Send a file along `path` and run `call(*arguments, now)` when its last byte arrives.
+
+        Forwarding is cut-through: a satellite relays bytes without waiting for the whole file.
+
+        Args:
+            path: The links to cross, as (link index, delay in ns) pairs. May be empty.
+        """
         if not path:
             call(*arguments, now)
             return
@@ -303,7 +339,7 @@ class PlacementRun:
     # --- beacons --------------------------------------------------------------------------------
 
     def _publish(self, now: Instant) -> None:
-        """Every satellite publishes its load and power, which others learn later."""
+        """Record a beacon with every satellite's load and power, and schedule the next round."""
         waits = np.zeros(SATELLITES, np.int64)
         busy = np.zeros(SATELLITES, np.int64)
         for node, schedule in enumerate(self.schedules):
@@ -315,22 +351,29 @@ class PlacementRun:
         self.call_at(now + self.period_ns, self._publish)
 
     def latest_beacons(self, home: int, now: Instant) -> Any:
-        """Numbers of the newest beacons that have reached `home` from each satellite; -1: none."""
+        """Return the number of the newest beacon from each satellite that has reached `home`.
+
+        The number is -1 if no beacon from that satellite has arrived yet.
+        """
         numbers = (now - self._age_ns[home]) // self.period_ns
         return np.clip(numbers, -1, len(self._published) - 1)
 
     def failure_known_at(self, home: int, node: int) -> Instant:
-        """When `home` learns from the neighbours of a satellite that it has failed."""
+        """Return the time at which gossip from its neighbours tells `home` that `node`
+        has failed.
+        """
         return self.dead[node] + MISSED_NS + int(self._age_ns[home, node])
 
     def beacon_of(self, node: int, number: int) -> tuple[int, int, float, Power | None]:
-        """Wait, number of shards, speed and power of a satellite in a beacon."""
+        """Return a beacon's contents: wait for a free slot in ns, shard count, speed and power."""
         waits, busy, power_states = self._published[number]
         speed, power = power_states[node]
         return int(waits[node]), int(busy[node]), self.hosts[node].speed * speed, power
 
     def load_view(self, home: int, now: Instant) -> tuple[Any, Any]:
-        """Waits and numbers of shards of all satellites, as known at `home`."""
+        """Return each satellite's wait in ns and shard count, as last reported to `home`
+        by gossip.
+        """
         numbers = self.latest_beacons(home, now)
         last = max(0, int(numbers.max()))
         first = max(0, int(numbers.min()))
@@ -351,7 +394,7 @@ class PlacementRun:
                 self.call_at(at, self._fail, node)
 
     def _fail(self, node: int, now: Instant) -> None:
-        """A satellite loses all its shards. The policy notices it when a lease ends, or before."""
+        """Take a satellite down for `FAILED_NS`. All of its running and queued shards are lost."""
         self.dead[node] = now
         host = self.hosts[node]
         running, waiting = self.schedules[node].view()
@@ -370,16 +413,17 @@ class PlacementRun:
         self._policy.on_load_changed(node, now)
 
     def _lost(self, shard: BenchmarkShard, node: int, now: Instant) -> None:
+        """Schedule a lost shard to be placed again once the policy notices the failure."""
         shard.attempt += 1
         home = shard.job.home
         lease_ns = lease_length_ns(shard.expected_ns)
-        lapse = now + lease_ns - lease_ns // 6  # renewed half an interval ago on average
+        lapse = now + lease_ns - lease_ns // 6  # last renewed half an interval ago, on average
         missed_at = self._policy.failure_noticed_at(home, node, lapse, now)
         self.call_at(missed_at, self._policy.place, home, [shard])
 
 
 def _run_name(key: ShardAttempt) -> str:
-    """The name of a run for `PowerSupply`."""
+    """Return the unique name by which `PowerSupply` tracks one attempt of a shard."""
     return f"{id(key[0])}/{key[1]}"
 
 
@@ -387,7 +431,7 @@ def _run_name(key: ShardAttempt) -> str:
 
 
 class SunlightPlan:
-    """What `meshd.placement.sunlight` reads of a contact plan."""
+    """A stand-in for a contact plan, with only what `meshd.placement.sunlight` reads."""
 
     trajectory = True
 
@@ -396,14 +440,18 @@ class SunlightPlan:
 
 
 def lights_of(world: PlacementWorkload, mesh: ConstellationSnapshot) -> list[SunlightProfile]:
-    """When each satellite is sunlit. The Sun goes round once in a period of the craft."""
+    """Return each satellite's sunlight profile. A day lasts one lamp period of `CRAFT`."""
     if not world.night:
         return [ALWAYS_SUNLIT] * len(mesh.east)
     return [_sunlight(east) for east in mesh.east]
 
 
 def _sunlight(east: float) -> SunlightProfile:
-    """Sunlight at a longitude, in turns from under the Sun at the start."""
+    """Return the sunlight profile of a satellite at a given longitude.
+
+    Args:
+        east: The initial longitude east of the subsolar point, as a fraction of a circle.
+    """
     night = CRAFT.lamp_night_ns / CRAFT.lamp_period_ns
     nightfall = (east - (1 + night) / 2) % 1 - 1
     changes: list[tuple[Instant, float]] = []
@@ -419,7 +467,7 @@ def _sunlight(east: float) -> SunlightProfile:
 def supplies_of(
     world: PlacementWorkload, hosts: list[SatelliteCapacity], lights: list[SunlightProfile]
 ) -> list[PowerSupply]:
-    """The power supply of each satellite."""
+    """Return each satellite's power supply: solar if the workload limits power, else unlimited."""
     if not world.crafts:
         return [Mains()] * len(hosts)
     return [_solar_supply(host, light) for host, light in zip(hosts, lights, strict=True)]

@@ -1,4 +1,4 @@
-"""Compares every policy with the oracle, for each workload and under the same seeds."""
+"""Runs the placement policies on each workload and seed, and compares them with the oracle."""
 
 from __future__ import annotations
 
@@ -16,8 +16,13 @@ from sim.sweep.bootstrap import ConfidenceInterval, median_interval
 from sim.sweep.workers import fresh_processes
 
 ORACLE = "oracle"
+"""Name of the policy with perfect knowledge, against which all others are scored."""
+
 OURS = "meshd"
+"""Name of meshd's own placement policy in the results."""
+
 WITHOUT_POWER = "sun-blind"
+"""Name of the variant of meshd's placement that ignores energy costs."""
 
 POLICIES: dict[str, Callable[[PlacementRun], PlacementPolicy]] = {
     ORACLE: Oracle,
@@ -33,14 +38,14 @@ POLICIES: dict[str, Callable[[PlacementRun], PlacementPolicy]] = {
     "sun first": baseline_policies.SunFirst,
     "random": baseline_policies.RandomPolicy,
 }
-"""By name, in the order of the table. The others are compared with the oracle."""
+"""Constructor of each placement policy, keyed by name, in the order of the results table."""
 
 FIRST_HELD_OUT_SEED = 100
-"""The first seed that was not used to tune placement. Results are reported for these."""
+"""Lowest seed that was not used to tune placement. Reported results use seeds from here on."""
 
 
 class PolicyRun(msgspec.Struct, frozen=True):
-    """A policy under a workload and a seed."""
+    """The score (`tally`) of one placement policy for one workload (`world`) and one seed."""
 
     world: str
     policy: str
@@ -49,26 +54,40 @@ class PolicyRun(msgspec.Struct, frozen=True):
 
 
 class ScoreRow(msgspec.Struct, frozen=True):
-    """A policy under a workload, over all seeds. Intervals are of pairs with the same seed."""
+    """The results of one placement policy for one workload (`world`), aggregated over all seeds.
+
+    Comparisons with the oracle are paired: each run is compared with the oracle's run for the same
+    seed.
+    """
 
     world: str
     policy: str
     over_oracle: ConfidenceInterval
-    """Mean completion time of a job, in percent above that of the oracle."""
+    """Percentage by which the mean job completion time exceeds the oracle's."""
     p99_over_oracle: ConfidenceInterval
+    """Percentage by which the 99th percentile of job completion time exceeds the oracle's."""
     missed: float
-    """Percent of jobs that ended after their deadline."""
+    """Percentage of jobs that finished after their deadline."""
     messages: float
-    """For each shard."""
+    """Mean number of control messages sent per shard."""
     mean_s: float
+    """Mean job completion time."""
     battery: float
-    """Percent of the energy for work that came from batteries."""
+    """Percentage of the energy used by shards that came from batteries."""
 
 
 def run_all(
     worlds: Sequence[str], policies: Sequence[str], seeds: Sequence[int], jobs: int
 ) -> Iterator[list[PolicyRun]]:
-    """Results of all policies for each workload and seed, as `jobs` processes finish them."""
+    """Run the policies on every combination of workload and seed.
+
+    Args:
+        worlds: Names of workloads in `WORKLOADS`.
+        jobs: The number of worker processes. With 1, everything runs in this process.
+
+    Yields:
+        The results of all policies for one workload and seed, in order of completion.
+    """
     tasks = [(world, tuple(policies), seed) for world in worlds for seed in seeds]
     if jobs == 1:
         yield from (_run_policies(*task) for task in tasks)
@@ -79,7 +98,10 @@ def run_all(
 
 
 def score_rows(runs: Sequence[PolicyRun]) -> list[ScoreRow]:
-    """The table, in the order of workloads and policies."""
+    """Aggregate runs into one row per workload and policy, in the order of the results table.
+
+    `runs` must include the oracle's run for every workload and seed.
+    """
     scores: dict[tuple[str, str], dict[int, PolicyScore]] = {}
     for run in sorted(runs, key=lambda run: run.seed):
         scores.setdefault((run.world, run.policy), {})[run.seed] = run.tally
@@ -115,5 +137,5 @@ def _run_policies(name: str, policies: tuple[str, ...], seed: int) -> list[Polic
     return [
         PolicyRun(name, policy, seed, PlacementRun(workload, seed, POLICIES[policy]).run())
         for policy in policies
-        if workload.crafts or policy != WITHOUT_POWER  # on mains power it is the same as meshd
+        if workload.crafts or policy != WITHOUT_POWER  # identical to meshd if power is unlimited
     ]

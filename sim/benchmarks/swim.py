@@ -1,9 +1,10 @@
-"""SWIM with memberlist's default settings, as another system would run it over the same mesh.
+"""A model of SWIM with memberlist's defaults, as a baseline for meshd's failure detection.
 
-A model for comparison, without meshd's code: the protocol of Das, Gupta and Motivala with the
-numbers of hashicorp/memberlist's `DefaultLANConfig`, without Lifeguard and without its TCP ping. A
-message takes the light time of the shortest path, and is lost at random or where there is no path.
-A paused receiver handles it when it resumes. SWIM knows nothing of scheduled gaps in contacts.
+It shares no protocol code with meshd. It follows the protocol of Das, Gupta and Motivala with the
+parameters of hashicorp/memberlist's `DefaultLANConfig`, but without Lifeguard and the TCP fallback
+ping. A message takes the propagation delay of the shortest path, and is lost at random or if there
+is no path. A paused receiver handles its messages when it resumes. Unlike meshd, SWIM does not know
+about scheduled gaps between contacts.
 """
 
 from __future__ import annotations
@@ -18,49 +19,76 @@ from typing import Any, Literal, TypeAlias
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 
 PROBE_NS = SECOND
+"""Interval at which each SWIM member probes another member (memberlist's `ProbeInterval`)."""
+
 TIMEOUT_NS = 500 * MILLISECOND
+"""Time to wait for an ack before probing indirectly (memberlist's `ProbeTimeout`)."""
+
 INDIRECT = 3
+"""Number of members asked to probe a target that has not acked (memberlist's `IndirectChecks`)."""
+
 GOSSIP_NS = 200 * MILLISECOND
+"""Interval at which a member gossips its pending updates (memberlist's `GossipInterval`)."""
+
 FANOUT = 3
+"""Number of random members contacted in each gossip round (memberlist's `GossipNodes`)."""
+
 RETRANSMIT_MULT = 4
+"""Multiplier for how often an update is gossiped: this times ceil(log10(members + 1))."""
+
 SUSPICION_MULT = 4
+"""Multiplier for the suspicion timeout: this times max(1, log10(members)) probe intervals."""
+
 HEADER_BYTES = 28 + 4
-"""Of UDP and IP, and of a compound message."""
+"""Overhead per message: 28 bytes of IP and UDP headers, and 4 of compound message framing."""
 
 PING_BYTES = 40
+"""Assumed payload size of a SWIM ping, indirect ping request or ack."""
+
 UPDATE_BYTES = 60
+"""Assumed size of one membership update in a gossip message."""
 
 SwimState: TypeAlias = Literal["alive", "suspect", "dead"]
 SwimUpdate: TypeAlias = tuple[SwimState, int, int]
-"""State, member and incarnation."""
+"""A gossiped claim about a member, as (state, member index, incarnation number)."""
 
 PathDelay: TypeAlias = Callable[[int, int, Instant], Duration | None]
-"""One-way delay between two members; None without a path."""
+"""A function that returns the one-way delay between two members at a time, or None if no path."""
 
 _RANK = {"alive": 0, "suspect": 1, "dead": 2}
+"""Precedence of member states. At the same incarnation, the higher rank overrides the lower."""
 
 
 @dataclass(slots=True)
 class SwimMember:
-    """A process. `known` has the members that are not alive at incarnation 0."""
+    """The protocol state of one member of a simulated SWIM group."""
 
     incarnation: int = 0
     known: dict[int, tuple[SwimState, int]] = field(default_factory=dict)
+    """State and incarnation of other members. Those not listed are alive at incarnation 0."""
     queue: dict[int, tuple[SwimUpdate, int]] = field(default_factory=dict)
-    """Updates to pass on, with the number of transmissions left."""
+    """Updates waiting to be gossiped and their remaining transmissions, keyed by subject."""
     order: list[int] = field(default_factory=list)
+    """Members that have not been probed yet in the current round, in shuffled order."""
     paused_until: Instant = 0
     acked: set[int] = field(default_factory=set)
+    """Sequence numbers of this member's probes that have been acknowledged."""
 
 
 class SwimGroup:
-    """A group of processes on a clock of its own. `deaths` lists the members declared dead."""
+    """A discrete-event simulation of a SWIM group, with its own clock that starts at 0.
+
+    Args:
+        count: The number of members, which are identified by index.
+        delay: The one-way delay between two members at a given time.
+        loss: The probability that a message is lost.
+    """
 
     def __init__(self, count: int, delay: PathDelay, loss: float, rng: Random) -> None:
         self.now: Instant = 0
         self.sent_bytes = 0
         self.deaths: list[tuple[Instant, int, int]] = []
-        """(instant, declared by, member)."""
+        """Every time that a member marked another as dead, as (time, observer, dead member)."""
         self.members = [SwimMember() for _ in range(count)]
         self._delay = delay
         self._loss = loss
@@ -68,19 +96,23 @@ class SwimGroup:
         self._queue: list[tuple[Instant, int, Callable[..., None], tuple[Any, ...]]] = []
         self._number = self._probe = 0
         self.suspicion_ns = round(SUSPICION_MULT * max(1.0, math.log10(count)) * PROBE_NS)
+        """Time that a suspected member has to refute the suspicion before it is declared dead."""
         self._transmits = RETRANSMIT_MULT * math.ceil(math.log10(count + 1))
         for member in range(count):
             self._at(rng.randrange(PROBE_NS), self._probes, member)
             self._at(rng.randrange(GOSSIP_NS), self._gossips, member)
 
     def run_until(self, instant: Instant) -> None:
+        """Process all events up to and including `instant`, and advance the clock to it."""
         while self._queue and self._queue[0][0] <= instant:
             self.now, _, action, given = heapq.heappop(self._queue)
             action(*given)
         self.now = instant
 
     def pause(self, member: int, until: Instant) -> None:
-        """Pause a process. Its timers and messages are handled when it resumes, timers first."""
+        """Freeze a member until time `until`. It then handles overdue timers before queued
+        messages.
+        """
         self.members[member].paused_until = until
 
     # --- time and messages ----------------------------------------------------------------------
@@ -92,9 +124,9 @@ class SwimGroup:
     def _timer(
         self, member: int, instant: Instant, action: Callable[..., None], *given: Any
     ) -> None:
-        self._at(instant, self._ring, member, action, given)
+        self._at(instant, self._fire_timer, member, action, given)
 
-    def _ring(self, member: int, action: Callable[..., None], given: tuple[Any, ...]) -> None:
+    def _fire_timer(self, member: int, action: Callable[..., None], given: tuple[Any, ...]) -> None:
         until = self.members[member].paused_until
         if until > self.now:
             self._at(until, action, *given)
@@ -124,11 +156,14 @@ class SwimGroup:
         self._probe += 1
         number = self._probe
         self._send(me, target, PING_BYTES, self._pinged, target, me, me, number)
-        self._timer(me, self.now + TIMEOUT_NS, self._ask_others, me, target, number)
+        self._timer(me, self.now + TIMEOUT_NS, self._probe_indirectly, me, target, number)
         self._timer(me, self.now + PROBE_NS - 1, self._conclude, me, target, number)
 
     def _next(self, me: int) -> int | None:
-        """The next member to probe: in a random order for each round, without the dead."""
+        """Return the next member to probe, or None if all others are considered dead.
+
+        Each round visits the members in a new random order and skips the dead ones.
+        """
         member = self.members[me]
         for _ in range(2 * len(self.members)):
             if not member.order:
@@ -139,16 +174,16 @@ class SwimGroup:
                 return target
         return None
 
-    def _pinged(self, me: int, via: int, asker: int, number: int) -> None:
-        self._send(me, via, PING_BYTES, self._acked, via, asker, number)
+    def _pinged(self, me: int, via: int, prober: int, number: int) -> None:
+        self._send(me, via, PING_BYTES, self._acked, via, prober, number)
 
-    def _acked(self, me: int, asker: int, number: int) -> None:
-        if me == asker:
+    def _acked(self, me: int, prober: int, number: int) -> None:
+        if me == prober:
             self.members[me].acked.add(number)
         else:
-            self._send(me, asker, PING_BYTES, self._acked, asker, asker, number)
+            self._send(me, prober, PING_BYTES, self._acked, prober, prober, number)
 
-    def _ask_others(self, me: int, target: int, number: int) -> None:
+    def _probe_indirectly(self, me: int, target: int, number: int) -> None:
         if number in self.members[me].acked:
             return
         for via in self._rng.sample(range(len(self.members)), INDIRECT):
@@ -156,10 +191,11 @@ class SwimGroup:
                 ping = (self._relay, via, target, me, number)
                 self._send(me, via, PING_BYTES, *ping)
 
-    def _relay(self, me: int, target: int, asker: int, number: int) -> None:
-        self._send(me, target, PING_BYTES, self._pinged, target, me, asker, number)
+    def _relay(self, me: int, target: int, prober: int, number: int) -> None:
+        self._send(me, target, PING_BYTES, self._pinged, target, me, prober, number)
 
     def _conclude(self, me: int, target: int, number: int) -> None:
+        """End a probe, and suspect the target if no direct or indirect ack has arrived."""
         acked = self.members[me].acked
         if number in acked:
             acked.discard(number)
@@ -191,6 +227,7 @@ class SwimGroup:
             self._on_update(me, update)
 
     def _on_update(self, me: int, update: SwimUpdate) -> None:
+        """Apply and queue an update if it is news. A member refutes a suspicion about itself."""
         state, of, incarnation = update
         member = self.members[me]
         if of == me:
@@ -205,10 +242,13 @@ class SwimGroup:
         member.known[of] = (state, incarnation)
         member.queue[of] = (update, self._transmits)
         if state == "suspect":
-            self._timer(me, self.now + self.suspicion_ns, self._bury, me, of, incarnation)
+            self._timer(
+                me, self.now + self.suspicion_ns, self._on_suspicion_timeout, me, of, incarnation
+            )
         elif state == "dead":
             self.deaths.append((self.now, me, of))
 
-    def _bury(self, me: int, of: int, incarnation: int) -> None:
+    def _on_suspicion_timeout(self, me: int, of: int, incarnation: int) -> None:
+        """Declare member `of` dead unless it has refuted the suspicion in time."""
         if self._state(me, of) == ("suspect", incarnation):
             self._on_update(me, ("dead", of, incarnation))

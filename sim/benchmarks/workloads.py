@@ -1,4 +1,4 @@
-"""Workloads for placement policies, and the jobs, satellites and failures that a seed draws."""
+"""Workloads of the placement benchmark, and seeded generators for their jobs and satellites."""
 
 from __future__ import annotations
 
@@ -11,53 +11,74 @@ from sim.benchmarks.constellation import CITIES, SATELLITES
 from sim.engine.random_streams import random_stream
 
 MEGA = 1_000_000
+"""Number of bytes in a megabyte."""
+
 SHARDS_MAX = 16
+"""Maximum number of shards in a benchmark job. The count is uniform from 1 to this value."""
+
 SPEEDS = (0.6, 1.0, 2.0)
+"""Relative compute speeds from which each satellite's speed is chosen at random."""
+
 WORK_SIGMA = 0.6
+"""Standard deviation of the logarithm of a shard's run time, which is lognormal."""
 
 
 @dataclass(frozen=True, slots=True)
 class PlacementWorkload:
-    """A workload. `load` is the share of the capacity of all satellites."""
+    """The parameters of one benchmark workload: job sizes and arrivals, failures and power."""
 
     name: str
     load: float = 0.8
+    """Offered load, as a fraction of the total compute capacity of all satellites."""
     work_s: float = 4.0
-    """The mean of a lognormal distribution, at speed 1."""
+    """Mean run time of a shard at speed 1. Run times are lognormally distributed."""
     input_bytes: int = 100 * MEGA
     output_bytes: int = MEGA
     error: float = 0.3
-    """Sigma of the logarithm of estimated over real run time."""
+    """Error of run-time estimates, as the standard deviation of log(estimated / actual)."""
     estimated: bool = True
-    """Without estimates every shard counts as a second, the default of job files."""
+    """Whether shards have run-time estimates. If not, each gets the job file default of 1 s."""
     gossip_s: float = 0.5
+    """Interval at which each satellite publishes its load."""
     failing: float = 0.0
-    """Share of satellites that fail for 15 s, each at its own instant."""
+    """Fraction of satellites that fail once, each for 15 s and at a random time."""
     hot: float = 0.0
-    """Share of jobs that are submitted over one city."""
+    """Fraction of jobs that all come from one hot-spot city. The rest are spread evenly."""
     burst: float = 1.0
-    """Factor by which the rate of jobs is higher in a quarter of the time."""
+    """Ratio of the job arrival rate in bursts to the rate between them.
+
+    Bursts take up a quarter of the time and do not change the mean load. 1 means no bursts.
+    """
     crafts: bool = False
-    """Satellites have solar power and heat up from work; otherwise power is unlimited."""
+    """Whether satellites are limited by solar power and heat. If not, power is unlimited."""
     night: bool = False
-    """A third of the satellites are in the dark."""
+    """Whether satellites pass through eclipse, with a third of them in shadow at any time."""
 
     @property
     def warm_ns(self) -> Duration:
-        """Jobs before this do not count: gossip has to spread first, and queues to fill."""
+        """End of the warm-up, in which gossip spreads and queues fill. Earlier jobs are
+        unscored.
+        """
         return round(max(2 * self.work_s, 1.5) * SECOND)
 
     @property
     def judged_ns(self) -> Duration:
+        """End of the measurement window. Jobs submitted from `warm_ns` until then are scored."""
         return self.warm_ns + round(3.5 * self.work_s * SECOND)
 
     @property
     def span_ns(self) -> Duration:
-        """Jobs are submitted until then. The last part does not count, but keeps the load up."""
+        """Time at which job submission stops.
+
+        Jobs submitted after `judged_ns` are not scored, but keep the load up while scored jobs
+        finish.
+        """
         return self.judged_ns + round(0.5 * self.work_s * SECOND)
 
 
 LOADS = tuple(PlacementWorkload(f"{load}%", load / 100) for load in (60, 80, 90, 95))
+"""The basic workloads, which differ only in offered load."""
+
 HARDER = (
     PlacementWorkload("hot spot", 0.6, hot=0.3),
     PlacementWorkload("failing", failing=0.2),
@@ -71,49 +92,61 @@ HARDER = (
     PlacementWorkload("night", 0.5, crafts=True, night=True),
     PlacementWorkload("heat", 0.7, crafts=True),
 )
+"""The stress workloads, each with one difficulty such as a hot spot, failures or limited power."""
+
 WORKLOADS = (*LOADS, *HARDER)
+"""All workloads of `meshsim judge`, in the order of the results table."""
 
 
 @dataclass(slots=True, eq=False)
 class BenchmarkShard:
-    """A shard, and the state of its placement."""
+    """One shard of a benchmark job, with its run time and the state of its placement."""
 
     job: BenchmarkJob
     work_ns: Duration
+    """True run time of the shard at speed 1."""
     estimate_ns: Duration
+    """Run time at speed 1 that the job declares for the shard, which may be wrong."""
     expected_ns: Duration = 0
-    """Learned run time when it was last offered."""
+    """Run time that the submitter's estimator predicted when the shard was last offered."""
     attempt: int = 0
-    """Distinguishes the placements of a shard: messages of earlier ones are ignored."""
+    """Number of the shard's current placement attempt. Messages of other attempts are ignored."""
     node: int = -1
+    """Satellite to which the shard was last offered, or -1 before the first offer."""
 
 
 @dataclass(slots=True, eq=False)
 class BenchmarkJob:
-    """Shards submitted together at one satellite, to which the results return."""
+    """A group of shards that are submitted together at one satellite, which receives the
+    results.
+    """
 
     at: Instant
+    """Time at which the job is submitted."""
     city: int
     home: int = -1
+    """Access satellite of the job's city, where it is submitted. It is -1 until the run starts."""
     shards: list[BenchmarkShard] = field(default_factory=list)
     left: int = 0
+    """Number of shards whose results have not been delivered yet."""
     done_at: Instant = 0
 
     @property
     def deadline_ns(self) -> Duration:
-        """Four times the run time of its longest shard at speed 1."""
+        """Time allowed for the job: four times the run time of its longest shard at speed 1."""
         return 4 * max(shard.work_ns for shard in self.shards)
 
 
 @dataclass(frozen=True, slots=True)
 class SatelliteCapacity:
-    """Slots and speed of a satellite."""
+    """The number of shards that a satellite can run at once, and its relative compute speed."""
 
     slots: int
     speed: float
 
 
 def hosts_of(seed: int) -> list[SatelliteCapacity]:
+    """Generate a random number of slots (1 to 4) and a random speed for each satellite."""
     rng = random_stream(seed, "judge", "hosts")
     return [SatelliteCapacity(rng.randint(1, 4), rng.choice(SPEEDS)) for _ in range(SATELLITES)]
 
@@ -121,7 +154,10 @@ def hosts_of(seed: int) -> list[SatelliteCapacity]:
 def jobs_of(
     world: PlacementWorkload, seed: int, hosts: list[SatelliteCapacity]
 ) -> list[BenchmarkJob]:
-    """The jobs of a seed by time, the same for every policy."""
+    """Generate a workload's jobs as Poisson arrivals, in order of submission.
+
+    The same seed gives the same jobs, so every policy is tested on identical input.
+    """
     rng = random_stream(seed, "judge", "jobs")
     capacity = sum(host.slots * host.speed for host in hosts)
     jobs_a_s = world.load * capacity / world.work_s / ((1 + SHARDS_MAX) / 2)

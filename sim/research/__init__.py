@@ -1,6 +1,8 @@
-"""Studies of a sky that need no nodes: traffic, terminals, paths for emulators, and validation.
+"""Studies of a constellation: traffic, user terminals, path traces for emulators, and validation.
 
-Start with `study.py`: a `Study` is a sky over a span of time. `traffic.py`, `terminals.py`,
-`path_trace.py`, `validation.py`, `hypatia_2020.py` and `field.py` each answer one command of
-meshsim with `Findings`, which `sim/report/study_folder.py` writes.
+Most studies compute their results from orbits and the contact plan, without running meshd nodes.
+Start with `study.py`, whose `Study` is a constellation over a time span. `traffic.py`,
+`terminals.py`, `path_trace.py`, `validation.py`, `hypatia_2020.py` and `field.py` each implement
+one meshsim command. They return `Findings` (a summary, tables and figures), which
+`sim/report/study_folder.py` writes to disk.
 """

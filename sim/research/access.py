@@ -1,7 +1,9 @@
-"""The access network slot by slot: each terminal's satellite, gateway, round trip and hand-over.
+"""Simulation of the access network, which connects user terminals to satellites and gateways.
 
-`slots_of` yields a `SlotState` for each slot. The stations of the sky are the gateways. All ways
-are of the slot's begin, and no terminal is refused for load.
+Time is divided into slots, and each terminal selects one satellite per slot. `slots_of` yields a
+`SlotState` for each slot, with every terminal's satellite, gateway, round-trip time (RTT) and
+handover. The ground stations of the constellation act as gateways. Paths are computed at the start
+of each slot. There is no admission control: a terminal is never refused because of load.
 """
 
 from __future__ import annotations
@@ -25,61 +27,86 @@ from sim.research.study import Study
 from sim.research.tracks import Fleet, Whereabouts
 
 SLOTS_MAX = 100_000
+"""Maximum number of time slots in one study of user terminals."""
 
 STARLINK_SLOT_NS = 15 * SECOND
+"""Interval at which Starlink reassigns its terminals to satellites."""
+
 STARLINK_PHASE_NS = 12 * SECOND
-"""Starlink turns its terminals at seconds 12, 27, 42 and 57 of each minute."""
+"""Offset of slot boundaries from the start of a UTC minute.
+
+Starlink reassigns its terminals at seconds 12, 27, 42 and 57 of each minute.
+"""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class AccessModel:
-    """How terminals choose, and what a hand-over costs."""
+    """Parameters of the access network: satellite selection, handover cost and rain."""
 
     policy: SelectionPolicy
     slot_ns: Duration = STARLINK_SLOT_NS
+    """Interval at which each terminal selects a satellite."""
     switch_ns: Duration = 0
-    """For so long a terminal that turns to another satellite hears nothing."""
+    """Time for which a terminal receives nothing while it switches to another satellite."""
     rain: Rain | None = None
+    """Rain that attenuates the ground links, or None for clear weather."""
     seed: int = 1
+    """Seed for the random numbers that a selection policy can use."""
     onward_ms: FloatArray | None = None
-    """By gateway, one way over the ground to where round trips end."""
+    """One-way terrestrial delay from each gateway to the server that RTTs are measured to.
+
+    If None, RTTs are measured to the gateway itself.
+    """
 
 
 class Handovers(NamedTuple):
-    """Those at the begin of one slot, as a steady stream from the gateway meets them."""
+    """The handovers at the start of one slot, with one array element per handover.
+
+    Gap and loss describe the effect on a constant-rate stream from the gateway to the terminal.
+    """
 
     terminal: IntArray
+    """Index of the terminal that is handed over, in ascending order."""
     before: IntArray
-    """The satellite that it had last."""
+    """The satellite that served the terminal before the handover."""
     gap_ms: FloatArray
-    """For so long nothing arrives."""
+    """Time for which the terminal receives no packets."""
     lost_ms: FloatArray
-    """What is sent for so long never arrives."""
+    """Length of the sending interval whose packets are all lost in the handover."""
     rtt_before_ms: FloatArray
     rtt_after_ms: FloatArray
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class SlotState:
-    """By terminal; NONE and NaN for one that is not served. Satellites and gateways are sites."""
+    """The state of the access network during one time slot.
+
+    The arrays from `satellite` to `rate_share` have one element per terminal. A terminal without
+    service has `NONE` in the integer arrays and NaN in the others. Satellites and gateways are
+    identified by their site index.
+    """
 
     begin: Instant
     finish: Instant
     where: Whereabouts
+    """Positions of all terminals at the start of the slot."""
     satellite: IntArray
     gateway: IntArray
     elevation_deg: FloatArray
     rtt_ms: FloatArray
     rate_share: FloatArray
-    """What rain leaves of its link."""
+    """Fraction of the clear-weather rate that each terminal's link keeps under rain fade."""
     network: Network
     feeder: IntArray
-    """By satellite, the arc from its gateway into the sky."""
+    """Index in `network` of the gateway uplink that carries each satellite's traffic.
+
+    The entry is `NONE` for a satellite that no gateway can reach.
+    """
     handovers: Handovers
 
 
 class _LastServed(NamedTuple):
-    """By terminal, at the finish of the last slot in which it had a satellite."""
+    """Each terminal's satellite and one-way delay at the end of the last slot with service."""
 
     satellite: IntArray
     one_way_ms: FloatArray
@@ -87,9 +114,16 @@ class _LastServed(NamedTuple):
 
 
 def slots_of(study: Study, fleet: Fleet, model: AccessModel) -> Iterator[SlotState]:
-    """Raises InputError "bad-step" or "bad-options", and what `select` raises."""
+    """Simulate the access network and yield the state of each time slot of the study.
+
+    Raises:
+        InputError: "bad-step" if the slot is shorter than 1 ms or there are too many slots,
+            "bad-options" if a routing rule is set, and "bad-function" if a user's selection policy
+            fails.
+    """
     if study.policy.routing is not None:
-        raise InputError("bad-options", "terminals take the quickest way to a gateway: no routing")
+        message = "terminals always use the lowest-delay path to a gateway: remove the routing rule"
+        raise InputError("bad-options", message)
     size = fleet.size
     satellites = study.sky.n_satellites
     generator = np.random.default_rng(model.seed)
@@ -125,7 +159,13 @@ def slots_of(study: Study, fleet: Fleet, model: AccessModel) -> Iterator[SlotSta
 
 
 def slot_edges(study: Study, slot_ns: Duration) -> list[Instant]:
-    """The start, the ticks of UTC on which terminals choose, and the end."""
+    """Return the boundaries of all time slots, including the study's start and end.
+
+    Inner boundaries are aligned to UTC, so the first and the last slot may be shorter.
+
+    Raises:
+        InputError: "bad-step" if `slot_ns` is below 1 ms or gives more than `SLOTS_MAX` slots.
+    """
     study.instants(slot_ns, SLOTS_MAX)
     first = study.start + slot_ns - (study.start - STARLINK_PHASE_NS) % slot_ns
     return [study.start, *range(first, study.end, slot_ns), study.end]
@@ -134,7 +174,12 @@ def slot_edges(study: Study, slot_ns: Duration) -> list[Instant]:
 def _backhaul(
     network: Network, satellites: int, onward_ms: FloatArray | None
 ) -> tuple[FloatArray, IntArray]:
-    """By satellite the delay from the quickest gateway, and the first arc of that way."""
+    """Find the lowest-delay path to each satellite from any gateway.
+
+    Returns:
+        The one-way delay of each path in ms, and the index of its first arc (the gateway uplink).
+            An unreachable satellite has an infinite delay and the arc `NONE`.
+    """
     sites = network.ground.size
     upwards = np.flatnonzero(~network.ground[network.head])
     tail = network.tail[upwards]
@@ -163,10 +208,11 @@ def _rate_shares(rain: Rain | None, where: Whereabouts, elevation_deg: FloatArra
 def _handovers(
     last: _LastServed, satellite: IntArray, one_way_ms: FloatArray, at: Instant, switch_ns: Duration
 ) -> Handovers:
-    """Gateway and terminal turn at one instant, and the terminal has one beam.
+    """Find the terminals that changed satellite or regained service, with their gap and loss.
 
-    So what is under way on the old path is lost. The stream is back when its first packet has come
-    along the new path and the terminal has turned.
+    Handover is break-before-make: the gateway and the terminal switch at the same instant and the
+    terminal has a single beam, so packets in flight on the old path are lost. The stream resumes
+    once the terminal has finished switching and the first packet has arrived over the new path.
     """
     has_both = (satellite != NONE) & (last.satellite != NONE)
     rows = np.flatnonzero(has_both & ((satellite != last.satellite) | (last.until < at)))

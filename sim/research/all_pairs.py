@@ -1,4 +1,7 @@
-"""Round trips and paths between all stations of a study, step by step, as Hypatia counts them."""
+"""Shortest paths and round-trip times (RTTs) between all pairs of ground stations over time.
+
+Hops and path changes are counted as in the Hypatia simulator, so that results are comparable.
+"""
 
 from __future__ import annotations
 
@@ -12,21 +15,26 @@ from meshd.kernels.next_hops import UNREACHED, Table, all_next_hops
 from protocols.types import MILLISECOND, Instant
 
 _MULTIPLIER = 1_000_003
-"""Of the hash that stands for a path."""
+"""Multiplier of the polynomial hash that identifies a path by its sequence of sites."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class PairPaths:
-    """At one instant, by pair of stations in the order of `numpy.triu_indices`."""
+    """The shortest path of every pair of ground stations at one instant.
+
+    Each array has one element per pair, in the order of `numpy.triu_indices`.
+    """
 
     rtt_ms: FloatArray
-    """NaN without a path, as are the hops."""
+    """Round-trip propagation delay of each pair, or NaN if the pair has no path."""
     hops: FloatArray
+    """Number of links on each pair's path, or NaN if the pair has no path."""
     path: IntArray
-    """Equal where paths are."""
+    """Hash of each pair's path, used to detect that the path has changed."""
 
 
 def pair_paths(graph: ContactMultigraph, at: Instant) -> PairPaths:
+    """Compute the shortest path between every pair of ground stations at time `at`."""
     length_ns, step = all_next_hops(snapshot_at(graph, at), graph.stations)
     source, column = np.triu_indices(graph.stations.size, 1)
     one_way_ns = length_ns[graph.stations[source], column]
@@ -36,6 +44,7 @@ def pair_paths(graph: ContactMultigraph, at: Instant) -> PairPaths:
 
 
 def _walk(step: Table, site: Table, column: IntArray, target: Table) -> tuple[IntArray, IntArray]:
+    """Follow the next-hop table for all pairs at once and return hop counts and path hashes."""
     hops = np.zeros(site.size, np.int64)
     path = np.zeros(site.size, np.int64)
     rows = np.arange(site.size)
@@ -50,7 +59,10 @@ def _walk(step: Table, site: Table, column: IntArray, target: Table) -> tuple[In
 
 
 class PairHistory:
-    """The extremes of each pair over some steps, and its changes of path. None is a path too."""
+    """Minimum and maximum RTT and hop count of each station pair over a series of time steps.
+
+    Path changes are counted too. Losing a path or regaining one counts as a change.
+    """
 
     def __init__(self, first: PairPaths) -> None:
         self.least_ms = first.rtt_ms
@@ -58,10 +70,13 @@ class PairHistory:
         self.least_hops = first.hops
         self.most_hops = first.hops
         self.changes = np.zeros(first.path.size)
+        """Number of path changes of each pair so far."""
         self.changes_by_step: list[int] = []
+        """Number of pairs whose path changed, for each step after the first."""
         self._path = first.path
 
     def add(self, now: PairPaths) -> None:
+        """Update the extremes and the change counts with the paths of the next time step."""
         self.least_ms = np.fmin(self.least_ms, now.rtt_ms)
         self.most_ms = np.fmax(self.most_ms, now.rtt_ms)
         self.least_hops = np.fmin(self.least_hops, now.hops)

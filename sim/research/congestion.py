@@ -1,7 +1,8 @@
-"""Flows held against packets: the same pairs send through real nodes, over links slowed down.
+"""Check of the flow-level traffic model against a packet-level simulation of meshd nodes.
 
-Links of 100 Gb/s would take millions of packets a second. So all rates are divided by one factor,
-which changes no share, until a few thousand packets fill the links.
+Filling 100 Gb/s links would take millions of packets per second. All link and sending rates are
+therefore divided by a common factor, chosen so that a few thousand packets fill the links. This
+scaling does not change any pair's share of the capacity.
 """
 
 from __future__ import annotations
@@ -23,21 +24,32 @@ from sim.research.traffic import GBPS, Shares
 from sim.scenario.schema import PacketFlow
 
 PACKETS_MAX = 200_000
+"""Maximum number of packets in one packet-level run of `meshsim traffic --packets`."""
+
 PACKET_BYTES = 16_384
-"""Beside these, headers and acknowledgements take some 3 % of a link."""
+"""Payload size of each packet. At this size, headers and ACKs use about 3% of a link."""
 
 SENDING_NS = 2 * SECOND
+"""Length of the window in which goodput is measured, short enough that few paths change."""
+
 FILLING_NS = SECOND // 2
-"""How long arrivals are counted, and how long pairs send before that. Few paths change in it."""
+"""Time for which pairs send before goodput is measured, so that links and queues fill up."""
 
 
 def hold_against_packets(
     study: Study, shares: Shares, packets: int, advance: Advance = ignore_progress
 ) -> Findings:
-    """Two runs around the instant of single-path flows, of `packets` at most.
+    """Compare the max-min fair rates of the flow model with the goodput of simulated packets.
 
-    In one each pair sends at its fair rate, in the other all that it wants. Raises InputError
-    "bad-count".
+    Two simulations run around the instant of `shares`. In the paced run each pair sends at its fair
+    rate, and in the greedy run each pair sends its full demand.
+
+    Args:
+        shares: The flows of one instant, computed with a single path per pair.
+        packets: The number of packets in the greedy run. The paced run sends at most as many.
+
+    Raises:
+        InputError: "bad-count" if `packets` is below the number of pairs or above `PACKETS_MAX`.
     """
     wanted = shares.demand.rate_bps
     fair = shares.fair_bps
@@ -56,7 +68,7 @@ def hold_against_packets(
         "paced_mbps": paced / 1e6,
         "greedy_mbps": greedy / 1e6,
     }
-    runs = {"paced": _against(paced, fair), "greedy": _against(greedy, fair)}
+    runs = {"paced": _deviation_summary(paced, fair), "greedy": _deviation_summary(greedy, fair)}
     figure = PaperFigure(lambda axes: _scatter(axes, fair, paced, greedy), height_in=2.6)
     summary = {"packets": {"slower": float(slower), **runs}}
     return Findings(summary, {"packets": table}, {"packets": figure})
@@ -65,7 +77,12 @@ def hold_against_packets(
 def _goodput(
     study: Study, shares: Shares, rate_bps: FloatArray, slower: float, advance: Advance
 ) -> FloatArray:
-    """What arrives of each pair, at the scale of the real links."""
+    """Simulate packets and return each pair's goodput in bit/s, scaled back to real link rates.
+
+    Args:
+        rate_bps: The rate at which each pair sends, before scaling.
+        slower: The factor by which all link and sending rates are divided.
+    """
     counted = shares.at - SENDING_NS // 2
     start = counted - FILLING_NS - WARM_UP_NS
     end = counted + SENDING_NS
@@ -74,7 +91,7 @@ def _goodput(
     ends = zip(shares.sources.tolist(), shares.targets.tolist(), strict=True)
     pairs = {(plan.names[a], plan.names[b]): number for number, (a, b) in enumerate(ends)}
     rates_hz = rate_bps / slower / (8 * PACKET_BYTES)
-    phases = np.random.default_rng(1).random(len(pairs))  # or all pairs would send at once
+    phases = np.random.default_rng(1).random(len(pairs))  # keeps pairs from sending in lockstep
     flows = [
         PacketFlow(count, hz, (pair,), PACKET_BYTES, as_text(WARM_UP_NS + int(phase / hz * SECOND)))
         for pair, hz, phase in zip(pairs, rates_hz.tolist(), phases.tolist(), strict=True)
@@ -87,7 +104,8 @@ def _goodput(
     return arrived * 8 * PACKET_BYTES * slower / (SENDING_NS / SECOND)
 
 
-def _against(goodput: FloatArray, fair: FloatArray) -> dict[str, Any]:
+def _deviation_summary(goodput: FloatArray, fair: FloatArray) -> dict[str, Any]:
+    """Return the total goodput and its summed absolute deviation relative to the fair total."""
     return {
         "goodput_gbps": float(goodput.sum()) / GBPS,
         "deviation": float(np.abs(goodput - fair).sum() / max(fair.sum(), 1.0)),

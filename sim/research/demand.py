@@ -1,4 +1,7 @@
-"""Who wants to send how much to whom: by population, from a table, or by a user's function."""
+"""Traffic matrices: the rate at which each source wants to send to each target.
+
+A matrix comes from a gravity model of city populations, a CSV file, or a user's function.
+"""
 
 from __future__ import annotations
 
@@ -24,16 +27,27 @@ from sim.research.inputs import BPS_IN, cells_of, column_like, parse_number, rea
 from sim.research.population import CITIES_MAX, City, largest_cities
 
 PAIRS_MAX = 200_000
+"""Maximum number of source-target pairs in a demand from a file or a user's function."""
 
 _SOURCE = "SOURCE|SRC|FROM|ORIGIN"
+"""Pattern for the name of the source column in a demand file."""
+
 _TARGET = "TARGET|DESTINATION|DST|DEST|TO"
+"""Pattern for the name of the target column in a demand file."""
+
 _RATE = r"(\w+_)?[KMGT]?(BPS|B_S|BIT_S)"
+"""Pattern for the name of the rate column in a demand file. The name ends in the unit."""
+
 _FORMS = "write the columns source, target and gbps, or a matrix whose first cell is gbps"
+"""Advice on the accepted layouts, shown when the header of a demand file is not recognised."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Demand:
-    """Rates of ordered pairs; `source` and `target` are numbers of `names`."""
+    """A sparse traffic matrix, with one array element per ordered source-target pair.
+
+    `source` and `target` hold indices into `names`, and `rate_bps` holds the demanded rate.
+    """
 
     names: tuple[str, ...]
     source: IntArray
@@ -41,7 +55,7 @@ class Demand:
     rate_bps: FloatArray
 
     def mirror(self) -> IntArray | None:
-        """For each pair the number of its opposite, if all want the same both ways."""
+        """Return the index of each pair's reverse pair, or None if the demand is not symmetric."""
         mirror = np.empty_like(self.source)
         mirror[np.lexsort((self.source, self.target))] = np.lexsort((self.target, self.source))
         there = self.source, self.target, self.rate_bps
@@ -52,10 +66,17 @@ class Demand:
 def gravity_demand(
     cities: Sequence[City], total_bps: float, distance_power: float = 0.0, pairs_max: int = 20_000
 ) -> Demand:
-    """Each pair wants in proportion to the product of its populations, over distance to a power.
+    """Build a traffic matrix from city populations with the gravity model.
 
-    Of more than `pairs_max` pairs the heavy ones stay as they are, and a sample stands for the
-    light ones, so that the total stays, and what each city sends within one sampled pair.
+    A pair's demand is proportional to the product of its two populations, divided by their distance
+    raised to `distance_power`. All demands add up to `total_bps`.
+
+    If there are more than `pairs_max` pairs, the largest demands are kept unchanged and a weighted
+    sample represents the rest. Sampling preserves the total exactly, and each city's outgoing
+    demand to within the rate of one sampled pair.
+
+    Raises:
+        InputError: "bad-count" if there are fewer than two cities.
     """
     if len(cities) < 2:
         raise InputError("bad-count", "traffic needs 2 cities or more")
@@ -72,7 +93,11 @@ def gravity_demand(
 
 
 def _thinned(weight: FloatArray, count: int) -> tuple[IntArray, FloatArray]:
-    """Systematic sampling in proportion to size: the places of `count` weights, and their own."""
+    """Select at most `count` weights by systematic sampling with probability proportional to size.
+
+    Returns:
+        The selected indices and their weights, adjusted so that the total is unchanged.
+    """
     if np.count_nonzero(weight) <= count:
         kept = np.flatnonzero(weight)
         return kept, weight[kept]
@@ -84,26 +109,34 @@ def _thinned(weight: FloatArray, count: int) -> tuple[IntArray, FloatArray]:
 
 
 def demand_of(rows: Iterable[tuple[str, str, float]]) -> Demand:
-    """Of (source, target, bits a second). Rows of one pair add up. Raises ValueError."""
+    """Build a traffic matrix from (source, target, bit/s) rows, adding up rows of the same pair.
+
+    Raises:
+        ValueError: If a source sends to itself, or the number of pairs with a nonzero rate is not
+            between 1 and `PAIRS_MAX`.
+    """
     names: dict[str, tuple[int, str]] = {}
     rates: dict[tuple[int, int], float] = {}
     for source, target, rate in rows:
         a, b = (names.setdefault(fold(name), (len(names), name))[0] for name in (source, target))
         if a == b and rate:
-            raise ValueError(f"{source} sends to itself, which takes no link: write 0 there")
+            raise ValueError(f"{source} sends to itself: set that rate to 0")
         if rate:
             rates[a, b] = rates.get((a, b), 0.0) + rate
     if not 0 < len(rates) <= PAIRS_MAX:
-        raise ValueError(f"{len(rates):,} pairs have a demand; 1 to {PAIRS_MAX:,} may")
+        raise ValueError(f"{len(rates):,} pairs have a demand, but 1 to {PAIRS_MAX:,} are required")
     sources, targets = np.array(list(rates), dtype=np.int64).T
     spelt = tuple(name for _, name in names.values())
     return Demand(spelt, sources, targets, np.array(list(rates.values())))
 
 
 def read_demand(path: Path) -> Demand:
-    """A CSV file with a row for each pair, or a matrix with a row for each source.
+    """Read a traffic matrix from a CSV file.
 
-    Raises InputError "bad-demand".
+    The file has either one row per pair, or one row per source and one column per target.
+
+    Raises:
+        InputError: "bad-demand" if the content is invalid.
     """
     with reading("bad-demand", path):
         return demand_of(_rows(read_user_text(path)))
@@ -121,6 +154,7 @@ def _rows(text: str) -> Iterator[tuple[str, str, float]]:
 
 
 def _rows_in(cells: Mapping[str, str]) -> list[tuple[str, str, float]]:
+    """Convert one CSV row, in either the pair or the matrix layout, to (source, target, bit/s)."""
     source, target, rate = (column_like(cells, form) for form in (_SOURCE, _TARGET, _RATE))
     unit = BPS_IN.get(rate.removesuffix("_S").rpartition("_")[2][0], 1.0)
     if source and target:
@@ -137,7 +171,12 @@ def _rows_in(cells: Mapping[str, str]) -> list[tuple[str, str, float]]:
 
 
 def stations_of(demand: Demand, sky: Sky) -> list[GroundStation]:
-    """The cities and points among the names that the sky lacks. Raises NotFound "unknown-site"."""
+    """Return the ground stations that must be added to `sky` to cover all names in `demand`.
+
+    Raises:
+        NotFound: "unknown-site" if a name is not a site of `sky`, a known city or a coordinate
+            pair.
+    """
     cities = {fold(city.name): city.station for city in largest_cities(CITIES_MAX)}
     stations = []
     for name in demand.names:
@@ -153,9 +192,13 @@ def stations_of(demand: Demand, sky: Sky) -> list[GroundStation]:
 
 
 def own_demand(function: Callable[..., Any], cities: Sequence[City], at: Instant) -> Demand:
-    """What `function(cities, seconds since 1970)` answers: rows of (source, target, Gb/s).
+    """Call a user's demand function for time `at` and return the resulting traffic matrix.
 
-    Raises InputError "bad-demand".
+    The call is `function(cities, unix_seconds)`. It must return rows of (source, target, Gb/s),
+    where source and target are `City` objects or names.
+
+    Raises:
+        InputError: "bad-demand" if the function returns anything else.
     """
     with reading("bad-demand", "your function"):
         rows = function(cities, at / SECOND)
@@ -170,4 +213,4 @@ def _own_row(row: object) -> tuple[str, str, float]:
             0 <= float(gbps) < math.inf
         ):
             return source, target, float(gbps) * 1e9
-    raise ValueError(f"{row!r} is no row of (source, target, Gb/s), with a rate of 0 or more")
+    raise ValueError(f"{row!r} is not a row of (source, target, Gb/s) with a rate of 0 or more")

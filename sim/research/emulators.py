@@ -1,6 +1,6 @@
-"""A `PathTrace` for other programs: a script for netem, traces for Mahimahi, a program for ns-3.
+"""Export of a `PathTrace` as a netem script, a Mahimahi trace or an ns-3 program.
 
-The texts are in `templates/`, where `@NAME@` stands for a value.
+The generated files come from `templates/`, where `@NAME@` is a placeholder for a value.
 """
 
 from __future__ import annotations
@@ -19,12 +19,23 @@ from sim.report.study_folder import Findings
 from sim.research.path_trace import PathTrace
 
 OPPORTUNITY_BYTES = 1_504
-"""What one line of a trace of Mahimahi delivers."""
+"""Bytes that Mahimahi can deliver per line of its trace (one "delivery opportunity")."""
 OPPORTUNITIES_MAX = 10_000_000
+"""Maximum number of lines in an exported Mahimahi trace."""
 
 
 def export_trace(trace: PathTrace, start: Instant, formats: Iterable[str], queue: int) -> Findings:
-    """The files of each format; `queue` packets may wait at an end. Raises "bad-format"."""
+    """Generate the files that replay a path trace in each of the given emulators.
+
+    Args:
+        start: The time at which the trace begins, used for the timestamps that ns-3 prints.
+        formats: Keys of `FORMATS`.
+        queue: The queue length at each end of the emulated link, in packets.
+
+    Raises:
+        NotFound: "bad-format" for an unknown format.
+        InputError: "study-too-large" if the Mahimahi trace would be empty or too long.
+    """
     findings = Findings({})
     for name in formats:
         if name not in FORMATS:
@@ -34,21 +45,26 @@ def export_trace(trace: PathTrace, start: Instant, formats: Iterable[str], queue
 
 
 def _netem(trace: PathTrace, start: Instant, queue: int) -> Findings:
-    # netem's limit counts the packets that it delays too.
-    under_way = trace.delay_ms * trace.rate_mbps * 1e3 / (8 * 1_500)
-    limit = queue + int(np.ceil(under_way.max()))
+    # netem's limit includes packets in flight, so add the bandwidth-delay product to the queue.
+    in_flight = trace.delay_ms * trace.rate_mbps * 1e3 / (8 * 1_500)
+    limit = queue + int(np.ceil(in_flight.max()))
     return Findings({}, files={"netem.sh": _filled("netem.sh", LIMIT=limit)})
 
 
 def _mahimahi(trace: PathTrace, start: Instant, queue: int) -> Findings:
-    """Raises InputError "study-too-large"."""
+    """Generate a Mahimahi rate trace and a script that applies the mean delay and loss.
+
+    Raises:
+        InputError: "study-too-large" if the trace would be empty or exceed `OPPORTUNITIES_MAX`
+            lines.
+    """
     is_up = trace.loss < 1
     length_ms = trace.length_ns // MILLISECOND
     step_bytes = is_up * trace.rate_mbps * 1e6 / 8 * trace.step_ns / SECOND
     reached = np.cumsum([0, *step_bytes]) / OPPORTUNITY_BYTES
     if not 1 <= reached[-1] <= OPPORTUNITIES_MAX:
         message = (
-            f"a trace for Mahimahi has 1 to {OPPORTUNITIES_MAX:,} lines, not {reached[-1]:,.0f}"
+            f"a Mahimahi trace must have 1 to {OPPORTUNITIES_MAX:,} lines, not {reached[-1]:,.0f}"
         )
         raise InputError(
             "study-too-large", f"{message}: change --rate or --for, or name another --format"
@@ -57,12 +73,12 @@ def _mahimahi(trace: PathTrace, start: Instant, queue: int) -> Findings:
     row = np.searchsorted(reached, packets) - 1
     steps = row + (packets - reached[row]) / np.diff(reached)[row]
     stamps_ms = np.ceil(steps * trace.step_ns / MILLISECOND).astype(np.int64)
-    stamps_ms[-1] = length_ms  # Mahimahi begins again at its last line
+    stamps_ms[-1] = length_ms  # Mahimahi loops the trace at its last timestamp
     delays = trace.delay_ms[is_up]
     loss = float(trace.loss[is_up].mean())
     delay_ms = round(float(delays.mean()))
     lost = (
-        f"Mahimahi keeps the rate alone: a delay of {delays.min():.1f} to {delays.max():.1f} ms "
+        f"Mahimahi varies only the rate: a delay of {delays.min():.1f} to {delays.max():.1f} ms "
         f"becomes {delay_ms} ms, loss becomes {loss:.2%} throughout, and in "
         f"{(~is_up).sum() * trace.step_ns / SECOND:g} s without a path packets wait in the queue."
     )
@@ -87,8 +103,10 @@ FORMATS: dict[str, Callable[[PathTrace, Instant, int], Findings]] = {
     "mahimahi": _mahimahi,
     "ns3": _ns3,
 }
+"""The exporter for each value of `meshsim path --format`."""
 
 
 def _filled(template: str, **values: object) -> str:
+    """Return the text of a template with each `@NAME@` replaced by `values["NAME"]`."""
     text = read_user_text(Path(__file__).with_name("templates") / template)
     return re.sub(r"@([A-Z_]+)@", lambda found: str(values[found[1]]), text)

@@ -1,6 +1,7 @@
-"""Hypatia, LEOPath, dsns and meshd on one question: how long each takes, and what it answers.
+"""Comparison of meshd's speed and results with the simulators Hypatia, LEOPath and dsns.
 
-Each runs `field_worker.py` in a new process with one thread, and is timed by its processor time.
+This implements `meshsim field`. All simulators solve the same shortest-path problem. Each runs
+`field_worker.py` in a new single-threaded process and is measured by its CPU time.
 """
 
 from __future__ import annotations
@@ -32,28 +33,37 @@ from sim.research.all_pairs import pair_paths
 from sim.research.study import Advance, Study, ignore_progress, open_study
 
 SHELL = "starlink_550"
+"""Name of the Hypatia constellation preset on which the simulators are compared."""
+
 QUESTION = (
     "Hypatia's first shell of Starlink (1,584 satellites, +Grid) and its 100 cities: "
-    "the shortest way between each of the 4,950 pairs, at instants a second apart."
+    "the shortest path between each of the 4,950 pairs, at instants a second apart."
 )
+"""Description of the problem that every simulator solves, printed above the results."""
+
 REMARKS = {
-    "meshd": "also has the next hop of every satellite",
-    "hypatia": "also has the next hop of every satellite, and writes it to a file",
-    "leopath": "also has the next hop of every satellite",
-    "dsns": "searches once for each pair, and lets cities relay, which shortens ways",
+    "meshd": "also computes the next hop of every satellite",
+    "hypatia": "also computes the next hop of every satellite, and writes it to a file",
+    "leopath": "also computes the next hop of every satellite",
+    "dsns": "searches once for each pair, and lets cities relay, which shortens paths",
 }
+"""The simulators to compare, each with a note on how its work differs from the common problem."""
+
 SAME_MS = 0.01
-"""Round trips that differ by less are the same: 1.5 km of way."""
+"""Tolerance within which two RTTs count as equal. It corresponds to 1.5 km of path length."""
 
 _ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
+"""Environment variables that restrict numerical libraries to one thread, for fair timing."""
 
 
 class _Answer(msgspec.Struct):
-    """Of the last instant: round trips, or paths."""
+    """A simulator's CPU times, and either its RTTs or its paths for the last instant."""
 
     version: str
     start_s: float
+    """CPU time from process start until the simulator is ready for the first instant."""
     steps_s: list[float]
+    """CPU time spent on each instant."""
     rtt_ms: list[float | None] = []
     paths: list[list[int]] = []
 
@@ -61,7 +71,18 @@ class _Answer(msgspec.Struct):
 def compare_field(
     pythons: Mapping[str, str], instants: int, advance: Advance = ignore_progress
 ) -> Findings:
-    """`pythons` has the interpreter of each simulator that this one lacks. Raises "bad-options"."""
+    """Run each installed simulator on the same problem and compare CPU times and RTTs.
+
+    Simulators that fail or are not installed are listed under "missing" in the summary.
+
+    Args:
+        pythons: The Python interpreter to use, by simulator name. Defaults to the current one.
+        instants: The number of instants to compute, one second apart.
+
+    Raises:
+        NotFound: "bad-options" for an unknown simulator name.
+        InputError: "bad-options" if an interpreter cannot be run.
+    """
     for name in sorted(pythons.keys() - REMARKS.keys()):
         raise not_found("bad-options", "simulator", name, REMARKS)
     study = open_study(OfflineSource(f"hypatia:{SHELL}"), duration=f"{instants}s")
@@ -88,6 +109,7 @@ def compare_field(
 
 
 def _question(study: Study, instants: int) -> dict[str, Any]:
+    """Describe the constellation and cities as the JSON input for `field_worker.py`."""
     shell = HYPATIA_SHELLS[SHELL]
     stations_m = 1e3 * study.sky.states(study.start)[0][study.sky.n_satellites :]
     x, y, z = stations_m.T
@@ -110,7 +132,11 @@ def _question(study: Study, instants: int) -> dict[str, Any]:
 
 
 def _ask(name: str, python: str, question: dict[str, Any]) -> _Answer | str:
-    """The answer, or why there is none. As a file, the worker would see our modules as its own."""
+    """Run one simulator in a subprocess and return its answer, or the reason why it gave none.
+
+    The worker's source is passed with `python -c`. Running it as a file would put this package's
+    directory on `sys.path`, where its modules could shadow those of the simulator.
+    """
     worker = read_user_text(Path(field_worker.__file__))
     with tempfile.TemporaryDirectory() as folder:
         Path(folder, "question.json").write_bytes(msgspec.json.encode(question))
@@ -124,13 +150,15 @@ def _ask(name: str, python: str, question: dict[str, Any]) -> _Answer | str:
             distribution = field_worker.SIMULATORS[name][1]
             return f"not installed: pip install {distribution}, and give --python {name}=PYTHON"
         if run.returncode or not (answer := Path(folder, "answer.json")).is_file():
-            said = run.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-            return f"failed: {said or f'no answer, exit code {run.returncode}'}"
+            last_line = run.stderr.decode(errors="replace").strip().rpartition("\n")[2]
+            return f"failed: {last_line or f'no answer, exit code {run.returncode}'}"
         return msgspec.json.decode(answer.read_bytes(), type=_Answer)
 
 
 def _round_trips(answer: _Answer, study: Study, at: Instant) -> FloatArray:
-    """Paths are measured with our positions."""
+    """Return an answer's RTTs in ms. If it holds paths, measure them with meshd's site
+    positions.
+    """
     if not answer.paths:
         return np.array(answer.rtt_ms, dtype=np.float64)
     light_ns = study.plan.light_time_ns

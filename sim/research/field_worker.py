@@ -1,7 +1,8 @@
-"""Answers the question of `field.py` with one simulator, through that one's own functions.
+"""Worker process that solves the benchmark problem of `field.py` with one simulator's own API.
 
-It runs under the Python that has the simulator, and so imports nothing else of meshd. Arguments:
-the simulator's name, and a folder with `question.json`, where `answer.json` is written.
+The worker runs under the interpreter in which that simulator is installed, so it imports nothing
+from meshd unless meshd is the simulator. Its arguments are the simulator's name and a folder. It
+reads `question.json` from the folder and writes `answer.json` there.
 """
 
 from __future__ import annotations
@@ -22,8 +23,13 @@ from pathlib import Path
 from typing import Any
 
 Question = dict[str, Any]
+"""The decoded `question.json`, which describes the constellation and the cities."""
+
 Step = Callable[[int], Any]
-"""From the second after the epoch to a table of next hops, or to the round trips of all pairs."""
+"""A function that computes one instant, given in seconds after the epoch.
+
+It returns either a next-hop table or the RTTs of all city pairs in ms.
+"""
 
 
 def _meshd(question: Question) -> Step:
@@ -31,7 +37,7 @@ def _meshd(question: Question) -> Step:
     pairs = import_module("sim.research.all_pairs")
     source = studies.OfflineSource(question["preset"])
     study = studies.open_study(source, duration=f"{question['instants']}s")
-    pairs.pair_paths(study.graph, study.start)  # loads the kernels, which is a part of the start
+    pairs.pair_paths(study.graph, study.start)  # loading the kernels counts as start-up time
     return lambda second: pairs.pair_paths(
         study.graph, study.start + second * 10**9
     ).rtt_ms.tolist()
@@ -91,7 +97,11 @@ def _leopath(question: Question) -> Step:
 
 
 def _dsns(question: Question) -> Step:
-    """Its Earth is a sphere that is not turned at the epoch: it is given where the cities are."""
+    """Set up dsns and return the function that computes one instant.
+
+    dsns models the Earth as a sphere with zero rotation angle at the epoch, so it is given the
+    inertial positions of the cities instead of their geographic coordinates.
+    """
     parts = import_module("dsns.constellation")
     whole = import_module("dsns.multiconstellation")
     ids = import_module("dsns.helpers").IDHelper()
@@ -127,14 +137,14 @@ SIMULATORS: dict[str, tuple[str, str, Callable[[Question], Step]]] = {
     "leopath": ("leopath", "leopath", _leopath),
     "dsns": ("dsns", "dsns", _dsns),
 }
-"""By name: its module, its distribution, and what prepares it."""
+"""Import name, distribution name and setup function of each simulator."""
 
 NOT_INSTALLED = 3
-"""The exit code."""
+"""Exit code with which the worker reports that the requested simulator is not installed."""
 
 
 def _paths(table: dict[tuple[int, int], tuple[int, ...]], question: Question) -> list[list[int]]:
-    """Of each pair of cities, along the next hops; empty where they lead nowhere."""
+    """Follow a next-hop table to get the path of each city pair, empty if there is no path."""
     first = question["planes"] * question["slots"]
     paths = []
     for source, target in combinations(range(first, first + len(question["cities"])), 2):
@@ -146,6 +156,7 @@ def _paths(table: dict[tuple[int, int], tuple[int, ...]], question: Question) ->
 
 
 def main(name: str, folder: str) -> None:
+    """Time simulator `name` on `question.json` in `folder`, and write `answer.json` there."""
     module, distribution, prepare = SIMULATORS[name]
     os.chdir(folder)
     question = json.loads(Path("question.json").read_bytes())
@@ -161,7 +172,7 @@ def main(name: str, folder: str) -> None:
         answer["paths"] = _paths(result, question)
     else:
         answer["rtt_ms"] = [rtt if rtt < 1e9 else None for rtt in result]
-    with suppress(PackageNotFoundError):  # a checkout on PYTHONPATH
+    with suppress(PackageNotFoundError):  # a checkout on PYTHONPATH has no package metadata
         answer["version"] = version(distribution)
     Path("answer.json").write_text(json.dumps(answer))
 

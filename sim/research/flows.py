@@ -1,4 +1,7 @@
-"""How pairs share a network: max-min fairly, or for the greatest sum by a linear program."""
+"""Allocation of link capacity to flows: max-min fairness, and maximum total throughput.
+
+The throughput optimum is a multi-commodity flow problem, solved as a linear program by HiGHS.
+"""
 
 from __future__ import annotations
 
@@ -13,20 +16,23 @@ from protocols.errors import InputError
 from sim.research.network import Network, PathSet
 
 FULL = 1 - 1e-6
-"""A link is full, and a demand met, from this share on."""
+"""Fraction of a link's capacity, or of a demand, at which it counts as saturated or met."""
 
 NEARLY_FULL = 0.8
+"""Utilisation above which a link's capacity constraint is added to the linear program."""
 
 ARC_FLOWS_MAX = 200_000
-"""Sources times arcs, for the optimum over all links."""
+"""Maximum size of the linear program for `--optimum links`, as sources times directed links."""
 
 
 def max_min_fair(network: Network, paths: PathSet, demand_bps: FloatArray) -> FloatArray:
-    """The rate of each path, such that none can get more unless one that has no more gets less.
+    """Return the max-min fair rate of each path, in bit/s.
 
-    Progressive filling (Bertsekas and Gallager, Data Networks, 6.5.2), with a pair's demand as one
-    more link of its paths. A round settles every link that offers its paths less than any other of
-    their links does, so there are tens of rounds, not one for each link.
+    In a max-min fair allocation, no path's rate can be raised without lowering that of a path with
+    an equal or lower rate. The algorithm is progressive filling (Bertsekas and Gallager, Data
+    Networks, 6.5.2), in which a pair's demand acts as an extra link shared by the pair's paths.
+    Each round fixes every link that is the tightest constraint for all of its paths, so it takes
+    tens of rounds instead of one round per link.
     """
     uses, left = _constraints(network, paths, demand_bps)
     rate = np.zeros(paths.pair.size)
@@ -47,10 +53,12 @@ def max_min_fair(network: Network, paths: PathSet, demand_bps: FloatArray) -> Fl
 
 
 def optimum_over_paths(network: Network, paths: PathSet, demand_bps: FloatArray) -> FloatArray:
-    """The rate of each path for the greatest sum, with no pair above its demand.
+    """Return the rate of each path, in bit/s, that maximises total throughput.
 
-    Each laser ties many pairs together, which slows the solver tenfold, and few are full. So the
-    program begins with the links that fair flows nearly fill, and gains more until none overflows.
+    No link exceeds its capacity and no pair exceeds its demand. Each laser link couples many pairs,
+    which slows the solver tenfold, yet few of them are saturated. Constraints are therefore
+    generated lazily: the program starts with ground links, demands and the laser links that max-min
+    fair flows nearly fill, and links are added until the solution overloads none.
     """
     if paths.pair.size == 0:
         return np.zeros(0)
@@ -73,10 +81,12 @@ def optimum_over_paths(network: Network, paths: PathSet, demand_bps: FloatArray)
 def optimum_by_pair(
     network: Network, paths: PathSet, demand_bps: FloatArray, mirror: IntArray | None = None
 ) -> FloatArray:
-    """`optimum_over_paths`, summed by pair.
+    """Return the rate of each pair, in bit/s, that maximises total throughput over `paths`.
 
-    `mirror` has for each pair one with the same demand and its paths backwards. Then some optimum
-    is the same both ways, and a program of half the size finds it.
+    Args:
+        mirror: The index of each pair's reverse pair, if both have the same demand and use the same
+            paths in opposite directions. A symmetric optimum then exists, and a linear program of
+            half the size finds it.
     """
     pairs = np.arange(demand_bps.size)
     if mirror is not None:
@@ -92,7 +102,11 @@ def optimum_by_pair(
 def _constraints(
     network: Network, paths: PathSet, demand_bps: FloatArray
 ) -> tuple[csr_array, FloatArray]:
-    """(paths, arcs and pairs): 1 where a path counts against a capacity or demand; and those."""
+    """Return the constraint matrix of the paths and the limit of each constraint in bit/s.
+
+    The matrix has a row per path, and a column per arc followed by a column per pair. An entry is 1
+    if the path counts against that arc's capacity or that pair's demand.
+    """
     of_pair = _incidence(paths.pair, demand_bps.size).T
     uses = hstack([paths.arcs, of_pair], format="csr")
     return uses, np.concatenate([network.capacity_bps, demand_bps])
@@ -101,17 +115,21 @@ def _constraints(
 def optimum_over_links(
     network: Network, sources: IntArray, targets: IntArray, demand_bps: FloatArray
 ) -> FloatArray:
-    """The rate of each pair for the greatest sum over any paths: a flow on each arc by source.
+    """Return the rate of each pair, in bit/s, that maximises total throughput over any paths.
 
-    Raises InputError "study-too-large".
+    The linear program has one flow variable for each combination of source and arc.
+
+    Raises:
+        InputError: "study-too-large" if sources times arcs exceeds `ARC_FLOWS_MAX`.
     """
     origins, origin_of = np.unique(sources, return_inverse=True)
     sites = network.ground.size
     arcs = network.tail.size
     if origins.size * arcs > ARC_FLOWS_MAX:
         message = (
-            f"the optimum over all links has {origins.size:,} sources times {arcs:,} arcs, at most "
-            f"{ARC_FLOWS_MAX:,}: take fewer cities or satellites, or --optimum paths"
+            f"{origins.size:,} sources times {arcs:,} directed links exceed the limit of "
+            f"{ARC_FLOWS_MAX:,} for --optimum links: use fewer cities or satellites, or "
+            "--optimum paths"
         )
         raise InputError("study-too-large", message)
     origin, arc = np.nonzero(~network.ground[network.tail] | (network.tail == origins[:, None]))
@@ -135,16 +153,22 @@ def optimum_over_links(
 
 
 def _incidence(rows: IntArray, count: int) -> csr_array:
-    """(count, len(rows)): column n has a 1 in `rows[n]`."""
+    """Return a sparse matrix of shape (count, len(rows)) whose column n has a 1 in row
+    `rows[n]`.
+    """
     return csr_array((np.ones(rows.size), (rows, np.arange(rows.size))), shape=(count, rows.size))
 
 
 def _solve(cost: FloatArray, **program: object) -> FloatArray:
-    """By the interior-point method. Going on to a vertex takes twice as long, for the same sum."""
+    """Minimise a linear program with the interior-point method and return the solution.
+
+    Crossover to a vertex solution is disabled, because it doubles the time and does not change the
+    objective.
+    """
     with warnings.catch_warnings():
-        warnings.simplefilter("ignore", OptimizeWarning)  # that the option is passed on to HiGHS
+        warnings.simplefilter("ignore", OptimizeWarning)  # SciPy warns about `run_crossover`
         result = linprog(cost, method="highs-ipm", options={"run_crossover": "off"}, **program)
-    if not result.success:  # without a vertex HiGHS cannot always confirm a degenerate optimum
+    if not result.success:  # HiGHS may need crossover to confirm a degenerate optimum
         result = linprog(cost, method="highs", **program)
-    assert result.success, result.message  # no flow at all is feasible, and all flows are bounded
+    assert result.success, result.message  # zero flow is feasible and all flows are bounded
     return np.asarray(np.maximum(result.x, 0))

@@ -1,4 +1,4 @@
-"""Runs packets between real nodes over a plan of a study, under the heap driver."""
+"""Packet-level simulation for studies: runs meshd nodes on a contact plan with the heap driver."""
 
 from __future__ import annotations
 
@@ -16,18 +16,23 @@ from sim.scenario.schema import NodeRules, PacketFlow, Scenario
 from sim.scenario.topology import Topology
 
 WARM_UP_NS = 5 * SECOND
-"""Nodes start so long before the first packet, and their links are up by then."""
+"""Time between the start of the nodes and the first packet, in which their links come up."""
 
 
 def as_text(length: Duration) -> str:
-    """A length as scenarios write it."""
+    """Format a duration as a string for a scenario field, such as "1.500000ms"."""
     return f"{length / MILLISECOND:.6f}ms"
 
 
 def run_packets(
     plan: ContactPlan, flows: Sequence[PacketFlow], span: tuple[Instant, Instant], advance: Advance
 ) -> tuple[PacketOutcome, ...]:
-    """Every site of the plan has a node. The instants of flows count from the start of the span."""
+    """Simulate packet flows with a meshd node at every site and return each packet's outcome.
+
+    Args:
+        flows: The flows to send. Their start times are relative to the start of `span`.
+        span: The start and end time of the simulation.
+    """
     start, end = span
     scenario = Scenario(
         name="study",

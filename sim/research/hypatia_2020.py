@@ -1,7 +1,8 @@
-"""The figures of Kassing et al., "Exploring the 'Internet from space' with Hypatia", IMC 2020.
+"""Reproduction of Kassing et al., "Exploring the 'Internet from space' with Hypatia", IMC 2020.
 
-All that need no TCP. Numbers, pairs, steps and definitions are those of the scripts under `paper/`,
-`satgenpy/satgen/post_analysis/` and `satviz/` of its repository.
+The figures that do not need a TCP simulation are reproduced. Parameters, city pairs, time steps and
+definitions follow the scripts under `paper/`, `satgenpy/satgen/post_analysis/` and `satviz/` in
+Hypatia's repository.
 """
 
 from __future__ import annotations
@@ -41,6 +42,8 @@ PAPER = (
     "Simon Kassing, Debopam Bhattacherjee, André Baptista Águas, Jens Eirik Saethre and Ankit "
     'Singla: Exploring the "Internet from space" with Hypatia. IMC 2020.'
 )
+"""Citation of Hypatia's paper, written to the study's `CITATION.md`."""
+
 LEFT_OUT = {
     "1": "a drawing",
     "2": "the speed of Hypatia's own packet simulator, with UDP and TCP",
@@ -49,22 +52,40 @@ LEFT_OUT = {
     "10, 14, 15": "links under the load of TCP flows",
     "18a, 18b, 19": "TCP over lasers and over ground relays",
 }
+"""The figures of Hypatia's paper that are not reproduced, each with what it shows."""
 
 TELESAT = "Telesat T1"
+"""Name that Hypatia's paper gives to Telesat's shell at 1,015 km."""
+
 KUIPER = "Kuiper K1"
+"""Name that Hypatia's paper gives to Kuiper's shell at 630 km."""
+
 STARLINK = "Starlink S1"
+"""Name that Hypatia's paper gives to Starlink's shell at 550 km."""
+
 SHELLS = {TELESAT: "telesat_1015", KUIPER: "kuiper_630", STARLINK: "starlink_550"}
+"""Constellation preset for each of the three shells that Hypatia's paper studies."""
+
 PAIRS = {
     "3a": ("Rio de Janeiro", "Saint Petersburg"),
     "3b": ("Manila", "Dalian"),
     "3c": ("Istanbul", "Nairobi"),
 }
+"""City pair whose RTT is plotted in each panel of figure 3 of Hypatia's paper."""
+
 MOMENTS_MS = {"12b": 160_000, "13a": 46_800, "13b": 139_900, "17a": 159_400, "17b": 158_300}
-"""Of the pictures that do not show the start. That of 12b is ours: no satellite is in reach."""
+"""Time after the start that each snapshot figure shows. Figures not listed show the start.
+
+The time for 12b is not from the paper. It is chosen so that no satellite is in range.
+"""
 STEP_MS = 100
+"""Time step at which paths are recomputed, as in Hypatia's paper."""
+
 STEPS_OF_FIGURE_9_MS = (50, 100, 1_000)
+"""Time steps that figure 9 of Hypatia's paper compares, from finest to coarsest."""
+
 GEODESIC_MIN_KM = 500
-"""Nearer pairs are left out of figure 6."""
+"""Minimum great-circle distance for a city pair to be included in figure 6."""
 
 DISTRIBUTIONS = {
     "6": ("max_rtt_to_geodesic", "Max. RTT / geodesic RTT"),
@@ -75,13 +96,19 @@ DISTRIBUTIONS = {
     "8b": ("hop_range", "Max. hops − min. hops"),
     "8c": ("max_to_min_hops", "Max. hops / min. hops"),
 }
-"""By figure, the column of the table of pairs and its label."""
+"""Column of the pair table and axis label for each CDF figure, keyed by figure number."""
 
 
 def reproduce(
     rule: str = "hypatia", duration: str = "200s", advance: Advance = ignore_progress
 ) -> Findings:
-    """With the rule `honest`, ground links need the elevation that the paper states."""
+    """Compute the figures and tables of Hypatia's paper that do not need TCP.
+
+    Args:
+        rule: "hypatia" to form ground links as Hypatia's code does, or "honest" to enforce the
+            minimum elevations that the paper states.
+        duration: The simulated time span.
+    """
     studies = {
         name: open_study(OfflineSource(f"{rule}:{shell}"), duration=duration)
         for name, shell in SHELLS.items()
@@ -151,7 +178,7 @@ def _all_pairs(studies: Mapping[str, Study], histories: Mapping[str, PairHistory
 
 
 def _steps(histories: Mapping[int, PairHistory]) -> Findings:
-    """Figure 9: the changes of path in a step, and those that longer steps miss."""
+    """Build figure 9: path changes per time step, and the changes that coarser steps miss."""
     finest, *coarser = STEPS_OF_FIGURE_9_MS
     changes = {step: np.array(each.changes_by_step, float) for step, each in histories.items()}
     missed = {step: histories[finest].changes - histories[step].changes for step in coarser}
@@ -220,7 +247,7 @@ def _single_pairs(studies: Mapping[str, Study]) -> Findings:
         tree = snapshot_tree(starlink.graph, starlink.site_of("Paris"), _moment(starlink, number))
         figures[number] = _path_map(starlink, tree, "Paris", "Luanda")
     for number in ("12a", "12b"):
-        figures[number] = _observer(kuiper, "Saint Petersburg", _moment(kuiper, number))
+        figures[number] = _sky_view(kuiper, "Saint Petersburg", _moment(kuiper, number))
     return _curve_findings(curves, "rtt", figures)
 
 
@@ -230,12 +257,17 @@ def _moment(study: Study, figure: str) -> Instant:
 
 @dataclass(frozen=True, slots=True)
 class _BentPipe:
-    """Paths without lasers, relayed by the stations from `first_relay` on."""
+    """Router for bent-pipe paths, which alternate between satellites and ground relays.
+
+    Inter-satellite links are not used. Only ground stations whose site index is at least
+    `first_relay` forward traffic.
+    """
 
     study: Study
     first_relay: int
 
     def tree(self, source: int, at: Instant) -> SnapshotTree:
+        """Return the tree of shortest bent-pipe paths from `source` at time `at`."""
         snapshot = snapshot_at(self.study.graph, at)
         ground = snapshot.ground
         peer = snapshot.peer
@@ -247,7 +279,11 @@ class _BentPipe:
 
 
 def _relay_grid(a: GroundStation, b: GroundStation) -> list[GroundStation]:
-    """Four rows and eight columns from one city to the other, and one more on each side."""
+    """Return a grid of ground relays that covers the area between two cities.
+
+    The grid has four steps of latitude and eight of longitude from one city to the other, and
+    extends one more step on each side. The points of the two cities are omitted.
+    """
     north = (b.latitude_deg - a.latitude_deg) / 4
     east = (b.longitude_deg - a.longitude_deg) / 8
     return [
@@ -260,6 +296,7 @@ def _relay_grid(a: GroundStation, b: GroundStation) -> list[GroundStation]:
 
 
 def _relays(kuiper: Study) -> Findings:
+    """Build figures 16 to 18, which compare laser and bent-pipe paths from Paris to Moscow."""
     paris = kuiper.site_of("Paris")
     moscow = kuiper.site_of("Moscow")
     cities = (kuiper.sky.stations[site - kuiper.sky.n_satellites] for site in (paris, moscow))
@@ -282,11 +319,13 @@ def _relays(kuiper: Study) -> Findings:
     return _curve_findings(curves, "paris_moscow", figures)
 
 
-# --- pictures: flat maps, where the paper has a globe ---------------------------------------------
+# --- maps, drawn flat although the paper uses a globe ---------------------------------------------
 
 
 def _draw_shell(axes: Axes, study: Study, at: Instant, colour: str) -> FloatArray:
-    """Returns the points of all sites."""
+    """Draw land, satellites and laser links on a map, and return the map coordinates of
+    all sites.
+    """
     points = study.map_points(at)
     plan = study.plan
     rows = plan.open_rows(at)
@@ -328,7 +367,8 @@ def _path_map(study: Study, tree: SnapshotTree, *cities: str) -> PaperFigure:
     return PaperFigure(paint, height_in=2.4)
 
 
-def _observer(study: Study, city: str, at: Instant) -> PaperFigure:
+def _sky_view(study: Study, city: str, at: Instant) -> PaperFigure:
+    """Plot the azimuth and elevation of the satellites as seen from a city at time `at`."""
     site = study.site_of(city)
     satellites = study.sky.n_satellites
     positions = study.fixed_positions_km(at)

@@ -1,6 +1,8 @@
-"""Readers of measured round trips: LENS (irtt, `ping -D`, and their CSV), RIPE Atlas, WetLinks.
+"""Readers for files of measured round-trip times (RTTs).
 
-`read_measurements` tells the format by the content, and returns a `RoundTrips`.
+The supported data sets are LENS (irtt's JSON, `ping -D` output, and the CSV form of each), RIPE
+Atlas and WetLinks. `read_measurements` detects the format from the content and returns a
+`RoundTrips`.
 """
 
 from __future__ import annotations
@@ -26,43 +28,59 @@ from protocols.types import MILLISECOND, Instant
 from sim.research.inputs import cells_of, column_like, parse_instant, parse_number, reading
 
 _FORMATS = "irtt's JSON, `ping -D`, CSV of LENS or WetLinks, or ping results of RIPE Atlas"
+"""List of the supported measurement formats, for error messages."""
 
 
 class Probe(NamedTuple):
-    """One packet, or a row that sums up several. Its round trips are NaN if all were lost."""
+    """One RTT measurement: a single packet, or a table row that summarises several packets."""
 
     sent_at: Instant
     rtt_ms: float
+    """RTT of the packet, or the mean RTT of several. It is NaN if all were lost."""
     least_ms: float
+    """Minimum RTT among the probe's packets, or NaN if all were lost."""
     loss: float
+    """Fraction of the probe's packets that were lost, or NaN if the file does not say."""
     series: str = ""
+    """Name of the probe's series (source, target and hop), or "" if the format has none."""
 
 
 def _packet(sent_at: Instant, rtt_ms: float | None, series: str = "") -> Probe:
+    """Return the `Probe` for a single packet. An `rtt_ms` of None means that it was lost."""
     rtt = math.nan if rtt_ms is None else rtt_ms
     return Probe(sent_at, rtt, rtt, float(rtt_ms is None), series)
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class RoundTrips:
-    """The probes of one series as columns, in order of time."""
+    """One series of RTT measurements, as arrays of the `Probe` fields sorted by send time."""
 
     format: str
+    """Name of the detected file format, such as "irtt" or "RIPE Atlas"."""
     sent_at: IntArray
     rtt_ms: FloatArray
     least_ms: FloatArray
     loss: FloatArray
     notes: tuple[str, ...] = ()
-    """What the file held beside them, or cannot tell."""
+    """Warnings for the user about skipped records and limitations of the file's format."""
 
     def during(self, start: Instant, end: Instant) -> RoundTrips:
+        """Return the probes that were sent in the interval [start, end)."""
         rows = slice(*np.searchsorted(self.sent_at, (start, end)))
         columns = self.sent_at[rows], self.rtt_ms[rows], self.least_ms[rows], self.loss[rows]
         return RoundTrips(self.format, *columns, self.notes)
 
 
 def read_measurements(path: Path, series: str | None = None) -> RoundTrips:
-    """`series` names one of a file's probes, targets or hops. Raises "bad-measurements"."""
+    """Read one series of RTT measurements from a file in any supported format.
+
+    Args:
+        series: The series to read, if the file has several probes, targets or hops.
+
+    Raises:
+        InputError: "bad-measurements" if the file is invalid or has no successful measurement, or
+            if `series` does not select exactly one series.
+    """
     with reading("bad-measurements", path):
         text = read_user_text(path).lstrip()
         notes = Counter[str]()
@@ -75,11 +93,13 @@ def read_measurements(path: Path, series: str | None = None) -> RoundTrips:
             name, probes = _table(text, notes)
         chosen = sorted(_one_series(list(probes), series), key=lambda probe: probe.sent_at)
         if all(probe.rtt_ms != probe.rtt_ms for probe in chosen):
-            raise ValueError(f"it has no round trip that was measured; known are {_FORMATS}")
+            raise ValueError(
+                f"the file has no round trip that succeeded; supported formats: {_FORMATS}"
+            )
     sent_at = np.array([probe.sent_at for probe in chosen], dtype=np.int64)
     rtt_ms, least_ms, loss = np.array([probe[1:4] for probe in chosen]).T
-    told = tuple(note.format(f"{count:,}") for note, count in notes.items())
-    return RoundTrips(name, sent_at, rtt_ms, least_ms, loss, told)
+    warnings = tuple(note.format(f"{count:,}") for note, count in notes.items())
+    return RoundTrips(name, sent_at, rtt_ms, least_ms, loss, warnings)
 
 
 def _one_series(probes: list[Probe], wanted: str | None) -> list[Probe]:
@@ -87,25 +107,34 @@ def _one_series(probes: list[Probe], wanted: str | None) -> list[Probe]:
     if wanted in counts or (wanted is None and len(counts) < 2):
         return [probe for probe in probes if wanted in (None, probe.series)]
     if not any(counts):
-        raise ValueError("it holds one series, without a name: leave --series out")
+        raise ValueError("the file has a single, unnamed series: omit --series")
     known = ", ".join(f"{name} ({count:,})" for name, count in counts.most_common(12))
     more = f" and {len(counts) - 12:,} more" if len(counts) > 12 else ""
-    raise ValueError(f"name one of its series with --series: {known}{more}")
+    raise ValueError(f"choose one of the file's series with --series: {known}{more}")
 
 
 # --- ping -D --------------------------------------------------------------------------------------
 
 _REPLY = re.compile(r"\[([\d.]+)\] \d+ bytes from .*icmp_seq=(\d+) .*time=([\d.]+) ms(.*)")
+"""Pattern for a reply line of `ping -D`. It captures timestamp, sequence number and RTT."""
+
 _NO_REPLY = re.compile(r"PING |--- |\d+ packets transmitted|rtt min|.*no answer yet|\s*$")
+"""Pattern for the lines of ping output that are skipped silently, such as headers and totals."""
+
 _SEQUENCE = 1 << 16
+"""Modulus at which 16-bit ICMP sequence numbers wrap around."""
 
 
 def _ping(text: str, notes: Counter[str]) -> Iterable[Probe]:
-    """The stamp is of the reply. A number that no reply has was lost, between its neighbours."""
+    """Parse the output of `ping -D` into probes.
+
+    A line's timestamp is the arrival time of the reply, so the RTT is subtracted to get the send
+    time. Gaps in the sequence numbers count as lost packets.
+    """
     replies: dict[int, Probe] = {}
     number: int | None = None
     for line_number, line in enumerate(text.splitlines(), start=1):
-        if line.startswith("PING "):  # of the next of several joined files
+        if line.startswith("PING "):  # concatenated outputs each start a new sequence
             yield from _with_losses(replies)
             replies = {}
             number = None
@@ -119,13 +148,14 @@ def _ping(text: str, notes: Counter[str]) -> Iterable[Probe]:
                 notes["duplicate replies, left out: {}"] += 1
             replies.setdefault(number, _packet(answered_at - round(rtt_ms * MILLISECOND), rtt_ms))
         elif re.match(r"\d+ bytes from ", line):
-            raise ValueError(f"line {line_number} has no time stamp: measure with ping -D")
+            raise ValueError(f"line {line_number} has no timestamp: measure with ping -D")
         elif not _NO_REPLY.match(line):
-            notes["lines that are no replies: {}"] += 1
+            notes["lines that are not replies: {}"] += 1
     yield from _with_losses(replies)
 
 
 def _with_losses(replies: Mapping[int, Probe]) -> Iterator[Probe]:
+    """Yield the replies and, for each missing sequence number, a loss at an interpolated time."""
     numbers = sorted(replies)
     for before, after in pairwise(numbers):
         begin = replies[before].sent_at
@@ -153,7 +183,7 @@ class _IrttStamps(msgspec.Struct):
 class _IrttTrip(msgspec.Struct):
     timestamps: _IrttStamps
     delay: dict[str, int] = {}
-    """In ns; empty for a packet that was lost."""
+    """Delays in ns by irtt's name for them, such as "rtt". Empty if the packet was lost."""
 
 
 class _Irtt(msgspec.Struct):
@@ -187,14 +217,17 @@ def _json(text: str, notes: Counter[str]) -> tuple[str, Iterable[Probe]]:
             results = msgspec.json.Decoder(_AtlasResult).decode_lines(text)
         return "RIPE Atlas", list(_atlas(results, notes))
     except msgspec.DecodeError as error:
-        raise ValueError(f"{error}; known are {_FORMATS}") from None
+        raise ValueError(f"{error}; supported formats: {_FORMATS}") from None
 
 
 def _atlas(results: Iterable[_AtlasResult], notes: Counter[str]) -> Iterator[Probe]:
-    """All packets of a result have its time stamp, in whole seconds."""
+    """Convert RIPE Atlas ping results to probes.
+
+    All packets of one result share its timestamp, which has a resolution of one second.
+    """
     for result in results:
         if result.type != "ping":
-            notes["results of no ping, left out: {}"] += 1
+            notes["results that are not pings, left out: {}"] += 1
             continue
         series = f"{result.prb_id}@{result.dst_addr or result.dst_name}"
         replies = msgspec.json.decode(result.result, type=list[_AtlasReply])
@@ -210,14 +243,18 @@ def _atlas(results: Iterable[_AtlasResult], notes: Counter[str]) -> Iterator[Pro
 # --- CSV ------------------------------------------------------------------------------------------
 
 _TIME = "TIMESTAMP(_START)?"
+"""Pattern for the name of the timestamp column in LENS and WetLinks CSV files."""
+
 _RTT = "RTT(_MS)?|PING_AVG|POP_PING_LATENCY"
+"""Pattern for the name of the RTT column in LENS and WetLinks CSV files."""
 
 
 def _table(text: str, notes: Counter[str]) -> tuple[str, Iterable[Probe]]:
+    """Parse a LENS or WetLinks CSV file and return the format's name and the probes."""
     try:
         rows = read_table(text, lambda header: all(column_like(header, c) for c in (_TIME, _RTT)))
     except InputError:
-        raise ValueError(f"{describe(text)}; known are {_FORMATS}") from None
+        raise ValueError(f"{describe(text)}; supported formats: {_FORMATS}") from None
     name = "LENS"
     probes = []
     for row in rows:
@@ -238,7 +275,11 @@ def _table(text: str, notes: Counter[str]) -> tuple[str, Iterable[Probe]]:
 
 
 def _lens_row(cells: Mapping[str, str], rtt: str) -> Probe:
-    """In irtt's rows -1 is a loss, and the time is of sending; in ping's it is of the reply."""
+    """Convert one row of a LENS CSV file to a probe. An RTT of 0 or -1 marks a lost packet.
+
+    Rows from irtt, which have an uplink column, are stamped with the send time. Rows from ping are
+    stamped with the arrival time of the reply.
+    """
     at = parse_instant(cells[column_like(cells, _TIME)])
     rtt_ms = parse_number(rtt, "rtt", -1)
     if rtt_ms <= 0:
@@ -247,7 +288,11 @@ def _lens_row(cells: Mapping[str, str], rtt: str) -> Probe:
 
 
 def _wetlinks_row(cells: Mapping[str, str]) -> Probe | None:
-    """Of net_ping, net_traceroute, starlink and analysis_data. Losses are in percent."""
+    """Convert one WetLinks row to a probe, or return None if it has no RTT and is not a total loss.
+
+    This handles the files net_ping, net_traceroute, starlink and analysis_data, which give loss in
+    percent.
+    """
 
     def number(pattern: str, most: float = math.inf) -> float:
         column = column_like(cells, pattern)

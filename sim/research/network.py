@@ -1,4 +1,4 @@
-"""The links of a study at one instant, with a capacity each way, and paths over them."""
+"""A constellation's links at one instant as a directed graph with capacities, and paths in it."""
 
 from __future__ import annotations
 
@@ -20,31 +20,39 @@ from sim.research.rain import Rain, SlantPath
 from sim.research.study import Study
 
 PATHS_MAX = 16
-"""Of one pair."""
+"""Maximum number of paths over which one source-target pair may split its traffic."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Network:
-    """Arcs, which are directions of links, sorted by tail and head."""
+    """A directed graph of the links that are up at one instant.
+
+    Each link appears as two arcs, one per direction, leading from site `tail` to site `head`. All
+    arrays except `ground` have one element per arc, sorted by tail and then by head.
+    """
 
     tail: IntArray
     head: IntArray
     delay_ns: IntArray
     capacity_bps: FloatArray
     ground: BoolArray
-    """By site. Stations relay nothing."""
+    """Whether each site is a ground station. Ground stations do not forward traffic."""
 
     @property
     def is_ground_link(self) -> BoolArray:
+        """Whether each arc starts or ends at a ground station."""
         return self.ground[self.tail] | self.ground[self.head]
 
     def arcs_between(self, tails: IntArray, heads: IntArray) -> IntArray:
-        """The arcs of these pairs of linked sites."""
+        """Return the index of the arc from each of `tails` to the matching element of `heads`.
+
+        Every requested arc must exist.
+        """
         sites = self.ground.size
         return np.searchsorted(self.tail * sites + self.head, tails * sites + heads)
 
     def snapshot(self) -> Snapshot:
-        """A copy in the form that the kernels search."""
+        """Return the graph in the format that the shortest-path kernels search."""
         first = np.searchsorted(self.tail, np.arange(self.ground.size + 1))
         longest = int(self.delay_ns.max(initial=0))
         shortest = int(self.delay_ns.min(initial=longest))
@@ -53,7 +61,10 @@ class Network:
 
 
 def network_at(study: Study, at: Instant, rain: Rain | None = None) -> Network:
-    """The open links of the plan with its rates, less what rain takes of ground links."""
+    """Build the graph of the links that are up at time `at`, with the contact plan's rates.
+
+    If `rain` is given, it reduces the capacity of ground links, and links in outage are omitted.
+    """
     plan = study.plan
     rows = plan.open_rows(at)
     ground = np.array(plan.kinds) == "ground"
@@ -71,12 +82,16 @@ def network_at(study: Study, at: Instant, rain: Rain | None = None) -> Network:
     head = np.concatenate([b, a])
     order = np.lexsort((head, tail))
     delay_ns = _light_times_ns(plan, a, b, at)
-    both_ways = np.tile(delay_ns, 2)[order], np.tile(capacity, 2)[order]
-    return Network(tail[order], head[order], *both_ways, ground)
+    both_directions = np.tile(delay_ns, 2)[order], np.tile(capacity, 2)[order]
+    return Network(tail[order], head[order], *both_directions, ground)
 
 
 def _light_times_ns(plan: ContactPlan, a: IntArray, b: IntArray, at: Instant) -> IntArray:
-    """At least 1 ns, so that no link is free: an imported plan may give none a range."""
+    """Return the propagation delay between sites `a[i]` and `b[i]` at time `at`.
+
+    Delays are at least 1 ns so that no link has zero cost, which could otherwise happen in an
+    imported plan without ranges.
+    """
     if plan.trajectory is None:
         times = np.array([plan.light_time_ns(*ends, at) for ends in zip(a, b, strict=True)])
     else:
@@ -88,7 +103,10 @@ def _light_times_ns(plan: ContactPlan, a: IntArray, b: IntArray, at: Instant) ->
 def rain_shares(
     study: Study, rain: Rain, a: IntArray, b: IntArray, instants: IntArray
 ) -> FloatArray:
-    """The part of its rate that each ground link between sites a and b keeps at its instant."""
+    """Return the fraction of its clear-weather rate that each ground link keeps under rain fade.
+
+    Link i connects sites `a[i]` and `b[i]`, and is evaluated at time `instants[i]`.
+    """
     stations = study.sky.stations
     trajectory = study.plan.trajectory
     assert trajectory is not None
@@ -97,7 +115,7 @@ def rain_shares(
     number = site - study.sky.n_satellites
     here = trajectory.site_positions_km(site, instants)
     sight = trajectory.site_positions_km(satellite, instants) - here
-    # The zenith has the longitude of its station in every frame.
+    # A station's zenith has the same longitude as its position, in the inertial frame too.
     sin_latitude = zenith(stations)[number, 2]
     outwards = (sight * here)[:, :2].sum(axis=1) / np.maximum(np.hypot(*here.T[:2]), 1e-9)
     height = sight[:, 2] * sin_latitude + outwards * np.sqrt(1 - sin_latitude**2)
@@ -109,18 +127,22 @@ def rain_shares(
 
 @dataclass(frozen=True, slots=True, eq=False)
 class PathSet:
-    """The candidate paths of some pairs, by pair; of each pair the shortest is first."""
+    """Candidate paths for a list of source-target pairs, grouped by pair with the
+    shortest first.
+    """
 
     pair: IntArray
+    """Index of the source-target pair that each path belongs to."""
     arcs: csr_array
-    """(paths, arcs): 1 where a path takes an arc."""
+    """Sparse incidence matrix of shape (paths, arcs), with a 1 where a path uses an arc."""
 
 
 def candidate_paths(network: Network, sources: IntArray, targets: IntArray, count: int) -> PathSet:
-    """For each pair the shortest path, then the shortest that has no link of those before, ...
+    """Find up to `count` link-disjoint paths for each source-target pair.
 
-    The last ground link of a station is shared, or one with a single antenna had a single path. The
-    way back takes the same links.
+    The search is greedy: it takes the shortest path, removes its links, and repeats. A ground
+    station's last remaining link is not removed, because a station with one antenna would otherwise
+    get only one path. The two directions of a pair use the same links.
     """
     search = _DisjointSearch(network.snapshot())
     pairs = list(zip(sources.tolist(), targets.tolist(), strict=True))
@@ -137,7 +159,11 @@ def candidate_paths(network: Network, sources: IntArray, targets: IntArray, coun
 def paths_by_rule(
     network: Network, rule: OwnRule, sources: IntArray, targets: IntArray, at: Instant
 ) -> PathSet:
-    """For each pair the path of the user's routing rule, if all its links are in the network."""
+    """Return the path that a user's routing rule chooses for each source-target pair.
+
+    A pair gets no path if the rule does not reach the target or uses a link that is not in
+    `network`.
+    """
     arcs = set(zip(network.tail.tolist(), network.head.tolist(), strict=True))
     numbers = []
     paths = []
@@ -166,7 +192,11 @@ def _sorted(a: int, b: int) -> tuple[int, int]:
 
 
 class _DisjointSearch:
-    """Takes a link out of its snapshot by turning both arcs into loops, and puts it back."""
+    """Greedy search for link-disjoint shortest paths.
+
+    To exclude a link without rebuilding the graph, the search turns both of its arcs into
+    self-loops, and restores them afterwards.
+    """
 
     def __init__(self, snapshot: Snapshot) -> None:
         self._snapshot = snapshot

@@ -1,4 +1,7 @@
-"""The path between two ends as a trace: delay, rate and loss at even steps, the same both ways."""
+"""Traces of the delay, rate and loss of the path between two endpoints, for network emulators.
+
+A trace is sampled at fixed time steps and applies to both directions of the path.
+"""
 
 from __future__ import annotations
 
@@ -24,35 +27,47 @@ from sim.research.rain import Rain
 from sim.research.study import Advance, Study, ignore_progress
 
 TRACE_FILE = "trace.csv"
+"""Name of the file that holds the trace in the output folder of `meshsim path`."""
+
 STEPS_MAX = 200_000
+"""Maximum number of time steps in a path trace."""
 
 _BOUNDS = {"TIME_S": (0, 1e9), "DELAY_MS": (0, 1e7), "RATE_MBPS": (1e-6, 1e9), "LOSS": (0, 1)}
+"""The columns of a trace file, in order, each with its minimum and maximum valid value."""
 
 
 @dataclass(frozen=True, slots=True)
 class PathModel:
-    """What the ends add to the path."""
+    """Impairments added to a path's propagation delay: rate limit, loss, handover outage
+    and rain.
+    """
 
     rate_bps: float = 100e6
-    """The most that an end sends or receives under a clear sky."""
+    """Maximum rate at which an endpoint sends or receives in clear weather."""
     loss: float = 0.0
+    """Fraction of packets lost in each direction, apart from outages."""
     switch_ns: Duration = 0
-    """All is lost for so long after an end has turned to another satellite."""
+    """Time for which all packets are lost after an endpoint switches to another satellite."""
     rain: Rain | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class PathTrace:
-    """Each row holds for a step. Without a path the loss is 1, and delay and rate are kept."""
+    """The delay, rate and loss of a path over time, with one array element per time step.
+
+    While there is no path, the loss is 1 and the delay and rate keep their previous values.
+    """
 
     step_ns: Duration
     delay_ms: FloatArray
-    """One way."""
+    """One-way propagation delay in each time step."""
     rate_mbps: FloatArray
     loss: FloatArray
+    """Fraction of packets lost in each time step, from 0 to 1."""
 
     @property
     def time_s(self) -> FloatArray:
+        """Start of each time step, relative to the start of the trace."""
         return np.arange(self.loss.size) * self.step_ns / SECOND
 
     @property
@@ -61,10 +76,14 @@ class PathTrace:
 
     @property
     def columns(self) -> Columns:
+        """The trace as a table with the columns of `trace.csv`."""
         return {name.lower(): getattr(self, name.lower()) for name in _BOUNDS}
 
     def rtt_ms(self, after_ns: IntArray) -> FloatArray:
-        """Of what is sent so long after the start; NaN without a path, and beyond the trace."""
+        """Return the RTT of packets sent at the given offsets from the start of the trace.
+
+        The result is NaN during outages and for offsets outside the trace.
+        """
         rtt_ms = np.append(np.where(self.loss < 1, 2 * self.delay_ms, np.nan), np.nan)
         return np.asarray(rtt_ms[np.clip(after_ns // self.step_ns, -1, self.loss.size)])
 
@@ -72,9 +91,18 @@ class PathTrace:
 def trace_path(
     study: Study, model: PathModel, step: Duration, advance: Advance = ignore_progress
 ) -> tuple[PathTrace, Timeline]:
-    """Between the first two places of a study. Raises InputError "no-route" or "bad-step"."""
+    """Compute the trace of the path between the first two places of a study.
+
+    Returns:
+        The trace, and the timeline of paths that it was sampled from.
+
+    Raises:
+        InputError: "bad-step" if `step` is below 1 ms or gives too many steps, "usage" if the
+            endpoints are the same or there are fewer than two steps, and "no-route" if the
+            endpoints are never connected.
+    """
     steps = study.instants(step, STEPS_MAX)
-    (source, target) = study.places[:2]
+    source, target = study.places[:2]
     ends = study.plan.index_of(source), study.plan.index_of(target)
     if ends[0] == ends[1] or len(steps) < 2:
         raise InputError("usage", "a trace needs two different ends, and two steps or more")
@@ -87,16 +115,18 @@ def trace_path(
             rate_bps[rows] = _rates_bps(study, model, interval, samples.instants[rows])
     is_up = rate_bps > 0
     if not is_up.any():
-        message = f"{source} and {target} have no path in all that time"
-        raise InputError("no-route", f"{message}, or rain leaves none; `meshd route` says why")
+        message = f"{source} and {target} have no path at any time in the span, or rain blocks it"
+        raise InputError("no-route", f"{message}; run `meshd route` to see why")
     held = np.maximum.accumulate(np.where(is_up, np.arange(is_up.size), is_up.argmax()))
-    passes = is_up * (1 - model.loss) * (1 - _turning(timeline, step, model.switch_ns))
+    passes = is_up * (1 - model.loss) * (1 - _switching_fractions(timeline, step, model.switch_ns))
     delay_ms = samples.rtt_ns[held] / 2 / MILLISECOND
     return PathTrace(step, delay_ms, rate_bps[held] / 1e6, 1 - passes), timeline
 
 
 def _timeline(study: Study, ends: tuple[int, int], steps: range, advance: Advance) -> Timeline:
-    """By the user's routing rule, or of least delay."""
+    """Compute the path over time, by the user's routing rule if there is one, else by
+    least delay.
+    """
 
     def progress(at: Instant) -> None:
         advance((at - study.start) / (study.end - study.start))
@@ -109,6 +139,7 @@ def _timeline(study: Study, ends: tuple[int, int], steps: range, advance: Advanc
 def _rates_bps(
     study: Study, model: PathModel, interval: PathInterval, instants: IntArray
 ) -> FloatArray:
+    """Return the rate of a path's bottleneck link at each instant, including rain fade."""
     plan = study.plan
     path = interval.path
     rates = np.full(instants.size, model.rate_bps)
@@ -122,8 +153,8 @@ def _rates_bps(
     return rates
 
 
-def _turning(timeline: Timeline, step: Duration, switch_ns: Duration) -> FloatArray:
-    """The share of each step in which an end turns."""
+def _switching_fractions(timeline: Timeline, step: Duration, switch_ns: Duration) -> FloatArray:
+    """Return the fraction of each time step lost because an endpoint is switching satellites."""
     edges = np.arange(timeline.start, timeline.end + step, step, dtype=np.int64)
     shares = np.zeros(edges.size - 1)
     satellites = None
@@ -138,7 +169,7 @@ def _turning(timeline: Timeline, step: Duration, switch_ns: Duration) -> FloatAr
 
 
 def trace_findings(trace: PathTrace, timeline: Timeline) -> Findings:
-    """The trace as a table, in figures and in short."""
+    """Build the summary, the table, and the RTT and rate figures for a path trace."""
     rtt_ms = trace.rtt_ms(np.arange(0, trace.length_ns, trace.step_ns))
     names = timeline.plan.names
     rate_mbps = np.where(trace.loss < 1, trace.rate_mbps, 0)
@@ -164,7 +195,12 @@ def trace_findings(trace: PathTrace, timeline: Timeline) -> Findings:
 
 
 def read_trace(path: Path) -> PathTrace:
-    """A file as `meshsim path` writes it. Raises InputError "bad-path-trace"."""
+    """Read a `trace.csv` file in the format that `meshsim path` writes.
+
+    Raises:
+        InputError: "bad-path-trace" if a value is invalid, or the times do not start at 0 and
+            increase in equal steps.
+    """
     rows = []
     with reading("bad-path-trace", path):
         for row in read_table(read_user_text(path), lambda header: set(_BOUNDS) <= set(header)):

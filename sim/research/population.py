@@ -1,4 +1,4 @@
-"""The most populous cities of the world, from `cities.csv`."""
+"""The most populous cities of the world, read from the bundled `cities.csv`."""
 
 from __future__ import annotations
 
@@ -11,11 +11,14 @@ from meshd.sky import GroundStation
 from protocols.errors import InputError
 
 CITIES_MAX = 4_000
+"""Number of cities in the bundled list, and so the most that a study can use."""
+
 GEONAMES = "Cities and populations: GeoNames (www.geonames.org), Creative Commons Attribution 4.0."
+"""Attribution for the city data, written to the `CITATION.md` of studies that use it."""
 
 
 class City(NamedTuple):
-    """A city, with the people who live within its limits."""
+    """A city's name, coordinates and population. The population is counted within city limits."""
 
     name: str
     latitude_deg: float
@@ -24,13 +27,20 @@ class City(NamedTuple):
 
     @property
     def station(self) -> GroundStation:
+        """A ground station with the city's name and coordinates."""
         return GroundStation(self.name, self.latitude_deg, self.longitude_deg)
 
 
 def largest_cities(count: int) -> tuple[City, ...]:
-    """The largest first. Raises InputError "bad-count"."""
+    """Return the `count` most populous cities, largest first.
+
+    Raises:
+        InputError: "bad-count" if `count` is not between 1 and `CITIES_MAX`.
+    """
     if not 1 <= count <= CITIES_MAX:
-        raise InputError("bad-count", f"there are 1 to {CITIES_MAX:,} cities, not {count:,}")
+        raise InputError(
+            "bad-count", f"the number of cities must be 1 to {CITIES_MAX:,}, not {count:,}"
+        )
     return _cities()[:count]
 
 

@@ -1,4 +1,8 @@
-"""Holds a trace against round trips: of the simulation that it came from, or measured ones."""
+"""Verification of a path trace against round-trip times (RTTs), for `meshsim readback`.
+
+The reference RTTs come either from simulating the original constellation, or from pings measured
+through an emulator that replays the trace.
+"""
 
 from __future__ import annotations
 
@@ -20,19 +24,30 @@ from sim.research.study import Advance, Study, ignore_progress
 from sim.scenario.schema import PacketFlow
 
 PINGS = 200
+"""Target number of simulated pings. They are a whole number of trace steps apart."""
+
 ANSWER_NS = 2 * SECOND
-"""A ping that takes longer counts as lost: it was kept for a later contact."""
+"""Timeout after which a ping counts as lost, because a node stored it for a later contact."""
 DRIFT_MAX = 1e-3
-"""Seconds a second. Motion alone changes a delay by a tenth of it: more is another path."""
+"""Rate of change of the delay, in seconds per second, above which a step is a path change.
+
+Satellite motion alone changes the delay at a tenth of this rate.
+"""
 SETTLING_NS = SECOND // 2
+"""Time after a jump in a trace's delay during which pings are left out of the correlation."""
+
 LAG_MAX_NS = 3 * SECOND
-"""By so much a program that pings may start after its trace."""
+"""Maximum assumed delay between the start of a trace's replay and the first measured ping."""
 
 
 def read_back(study: Study, trace: PathTrace, advance: Advance = ignore_progress) -> Findings:
-    """Pings between real nodes: once over the whole sky, once over a link that follows the trace.
+    """Compare pings across the simulated constellation with pings across a replay of the trace.
 
-    That link has the delays and the outages of the trace.
+    Both runs use meshd nodes. In the replay, two nodes share a single link that has the delays and
+    outages of the trace.
+
+    Raises:
+        InputError: "no-route" if no ping is answered in both runs.
     """
     names = study.places[:2]
     span = (study.start - WARM_UP_NS, study.end + ANSWER_NS)
@@ -56,7 +71,10 @@ def read_back(study: Study, trace: PathTrace, advance: Advance = ignore_progress
 def _plan_of(
     trace: PathTrace, names: tuple[str, ...], start: Instant, span: tuple[Instant, Instant]
 ) -> ContactPlan:
-    """Two nodes. The first step holds before the trace, and the last one after it."""
+    """Build a two-node contact plan whose link has the delays and outages of the trace.
+
+    The first step is extended back to the start of `span`, and the last step to its end.
+    """
     edges = [
         span[0],
         *range(start + trace.step_ns, start + trace.length_ns, trace.step_ns),
@@ -73,14 +91,21 @@ def _plan_of(
 
 
 def against_pings(trace: PathTrace, measured: RoundTrips) -> Findings:
-    """The trace repeats. The first ping is placed in the early step that fits best."""
+    """Compare a trace with pings that were measured through an emulator replaying it in a loop.
+
+    The offset of the first ping in the trace is unknown, so the best-fitting step within the first
+    `LAG_MAX_NS` is used and reported as "lag_s".
+
+    Raises:
+        InputError: "no-route" if no ping was answered at a time when the trace has a path.
+    """
     since_ns = measured.sent_at - measured.sent_at[0]
 
     def expected(lag_ns: Duration) -> FloatArray:
         return trace.rtt_ms((since_ns + lag_ns) % trace.length_ns)
 
     def misfit(lag_ns: Duration) -> float:
-        """A constant excess, as from the time to send, moves nothing."""
+        """Return the variance of the RTT error, which ignores constant offsets like send time."""
         off_ms = measured.rtt_ms - expected(lag_ns)
         return float(np.inf if np.isnan(off_ms).all() else np.nanvar(off_ms).round(6))
 
@@ -90,7 +115,11 @@ def against_pings(trace: PathTrace, measured: RoundTrips) -> Findings:
 
 
 def _compared(trace: PathTrace, after_ns: IntArray, rtt_ms: dict[str, FloatArray]) -> Findings:
-    """Raises InputError "no-route" where no ping has both round trips."""
+    """Compare two RTT series, the original and the replay, by correlation and difference.
+
+    Raises:
+        InputError: "no-route" if no ping has an RTT in both series.
+    """
     original, replayed = rtt_ms.values()
     both = ~np.isnan(original) & ~np.isnan(replayed)
     if not both.any():
@@ -115,9 +144,10 @@ def _compared(trace: PathTrace, after_ns: IntArray, rtt_ms: dict[str, FloatArray
 
 
 def _is_steady(trace: PathTrace, after_ns: IntArray) -> BoolArray:
-    """Whether a ping is clear of all jumps of the trace, its end among them.
+    """Return whether each ping is well away from any path change, outage edge or end of the trace.
 
-    Around one, nodes shake hands on the new link or send again, and emulators are a step late.
+    RTTs near these jumps are not comparable: nodes perform a handshake on the new link or
+    retransmit, and emulators apply the change one step late.
     """
     drift = np.abs(np.diff(trace.delay_ms)) * MILLISECOND / trace.step_ns
     is_jump = (drift > DRIFT_MAX) | np.diff(trace.loss < 1)
@@ -128,7 +158,10 @@ def _is_steady(trace: PathTrace, after_ns: IntArray) -> BoolArray:
 
 
 def correlation(a: FloatArray, b: FloatArray) -> float:
-    """Pearson's, where both are known. NaN for fewer than three, and where one does not vary."""
+    """Return the Pearson correlation of two series, over the elements where neither is NaN.
+
+    The result is NaN if there are fewer than three such elements or either series is constant.
+    """
     both = ~np.isnan(a) & ~np.isnan(b)
     if both.sum() < 3 or min(np.ptp(a[both]), np.ptp(b[both])) == 0:
         return np.nan

@@ -1,8 +1,9 @@
-"""Which satellite a terminal takes: the `TerminalView` that a policy sees, and the policies.
+"""Satellite selection for user terminals: the built-in policies and the view that they score.
 
-A policy scores all satellites for some terminals at once. Each terminal takes the best one that is
-in view for the whole slot. Terminals are grouped in tiles of the globe, and a tile sees only the
-satellites near it, so that 100,000 terminals choose in tens of milliseconds.
+A policy receives a `TerminalView` and scores all candidate satellites for a batch of terminals at
+once. Each terminal takes the highest-scoring satellite that is visible for the whole time slot.
+Terminals are grouped into geographic tiles, and each tile considers only nearby satellites, so
+selection for 100,000 terminals takes tens of milliseconds.
 """
 
 from __future__ import annotations
@@ -24,46 +25,57 @@ from sim.research.inputs import load_function
 from sim.research.tracks import Whereabouts
 
 NONE = -1
-"""The satellite of a terminal that has none."""
+"""Sentinel index meaning "no satellite" (or no gateway or arc) in per-terminal arrays."""
 
 LIGHT_KM_MS = SPEED_OF_LIGHT_KM_S / 1e3
+"""Speed of light in vacuum, in kilometres per millisecond."""
 
 _LOWEST_KM = 6_355.0
+"""Lower bound on a terminal's distance from the Earth's centre, for pruning satellites."""
+
 _TILT_DEG = 0.2
-"""No terminal is nearer to the Earth's centre, and no zenith further off the line from there."""
+"""Upper bound on the angle between a terminal's geodetic and geocentric vertical."""
 
 _TILES_ACROSS = 12
-"""Tiles are cubes of a twelfth of the Earth's diameter: 1,060 km."""
+"""Number of cubic tiles across the Earth's diameter. Each tile is about 1,060 km wide."""
 _ROWS_MIN = 150
-"""Tiles with fewer terminals join their neighbours: a view costs as much as 150 rows of it."""
+"""Number of terminals below which a tile is merged with its sparse neighbours.
+
+The fixed cost of building a `TerminalView` equals that of about 150 terminals.
+"""
 _ROWS_MAX = 1_024
-"""Terminals of one view, so that its arrays stay in the processor's cache."""
+"""Maximum number of terminals in one `TerminalView`, so that its arrays fit in the CPU cache."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class SlotSky:
-    """The satellites during one slot, by site, in the Earth-fixed frame."""
+    """The state of the satellites during one time slot, in arrays indexed by site."""
 
     length_s: float
     begin_km: FloatArray
+    """Earth-fixed position of each site at the start of the slot."""
     finish_km: FloatArray
+    """Earth-fixed position of each site at the end of the slot."""
     backhaul_ms: FloatArray
-    """One way to the quickest gateway; infinite without a way."""
+    """Lowest one-way delay from each satellite to any gateway, or infinity without a path."""
     load: IntArray
-    """Terminals in the slot before."""
+    """Number of terminals that each satellite served in the previous slot."""
     min_elevation_deg: float
     generator: np.random.Generator
 
 
 @dataclass(frozen=True, eq=False)
 class TerminalView:
-    """Some terminals (rows) and satellites (columns) at the begin of a slot.
+    """The input of a selection policy: a batch of terminals and their candidate satellites.
 
-    Arrays have both axes, except those of satellites alone: `backhaul_ms` and `load`.
+    Values are for the start of the time slot. Arrays have a row per terminal and a column per
+    satellite, except `backhaul_ms` and `load`, which have one value per satellite.
     """
 
     terminals: IntArray
+    """Index of the terminal in each row."""
     satellites: IntArray
+    """Site index of the satellite in each column."""
     sin_elevation: FloatArray
     range_km: FloatArray
     _sky: SlotSky
@@ -76,26 +88,31 @@ class TerminalView:
 
     @property
     def backhaul_ms(self) -> FloatArray:
-        """From each satellite to its quickest gateway, one way."""
+        """Lowest one-way delay from each satellite to any gateway."""
         return self._sky.backhaul_ms[self.satellites]
 
     @property
     def load(self) -> IntArray:
-        """The terminals of each satellite in the slot before."""
+        """Number of terminals that each satellite served in the previous slot."""
         return self._sky.load[self.satellites]
 
     @property
     def is_current(self) -> BoolArray:
+        """Whether each satellite served each terminal in the previous slot."""
         return np.asarray(self._current[self.terminals, None] == self.satellites)
 
     @property
     def random(self) -> FloatArray:
-        """Uniform in [0, 1), by the seed of the study."""
+        """Fresh uniform random numbers in [0, 1) from the study's seeded generator."""
         return self._sky.generator.random((self.terminals.size, self.satellites.size))
 
     @cached_property
     def remaining_s(self) -> FloatArray:
-        """Until the satellite sets, if it goes on along a great circle and the terminal rests."""
+        """Estimated time until each satellite drops below each terminal's minimum elevation.
+
+        The estimate assumes that the satellite follows a great circle and the terminal is
+        stationary.
+        """
         sky = self._sky
         here = self._now.position_km[self.terminals]
         begin = sky.begin_km[self.satellites]
@@ -113,10 +130,12 @@ class TerminalView:
 
 
 class SelectionPolicy(NamedTuple):
-    """One that `keeps` is asked only for terminals whose satellite will not last the slot."""
+    """A rule by which user terminals choose their satellite in each time slot."""
 
     score: Callable[[TerminalView], Any]
+    """Function that scores the satellites of a view for each terminal. The highest wins."""
     keeps: bool = False
+    """Whether a terminal keeps its satellite, without scoring, for as long as it is usable."""
 
 
 POLICIES = {
@@ -126,23 +145,38 @@ POLICIES = {
     "sticky": SelectionPolicy(lambda view: view.sin_elevation, keeps=True),
     "longest": SelectionPolicy(lambda view: view.remaining_s, keeps=True),
 }
+"""The built-in satellite selection policies, keyed by their `--policy` name."""
 
 
 def policy_named(word: str) -> SelectionPolicy:
-    """A built-in policy or `mine.py:score`. Raises "bad-policy" or "bad-function"."""
+    """Return the built-in selection policy with this name, or load one such as `mine.py:score`.
+
+    Raises:
+        NotFound: "bad-policy" for an unknown name.
+        InputError: "bad-function" if the user's function cannot be loaded.
+    """
     if is_function_name(word):
         return SelectionPolicy(load_function(word, "view"))
     if word not in POLICIES:
-        raise not_found("bad-policy", "policy of terminals", word, POLICIES)
+        raise not_found("bad-policy", "selection policy", word, POLICIES)
     return POLICIES[word]
 
 
 def select(
     policy: SelectionPolicy, sky: SlotSky, now: Whereabouts, then: Whereabouts, current: IntArray
 ) -> IntArray:
-    """The satellite of each terminal for a slot from `now` to `then`, or NONE.
+    """Choose a satellite for each terminal for one time slot.
 
-    Raises InputError "bad-function" for scores that are no numbers of the view's shape.
+    Args:
+        now: The terminals' positions at the start of the slot.
+        then: The terminals' positions at the end of the slot.
+        current: Each terminal's satellite in the previous slot, or `NONE`.
+
+    Returns:
+        The site index of each terminal's satellite, or `NONE` if no satellite is usable.
+
+    Raises:
+        InputError: "bad-function" if the policy's scores are not numbers or have the wrong shape.
     """
     sin_min = np.sin(np.radians(sky.min_elevation_deg))
 
@@ -164,29 +198,35 @@ def select(
     if policy.keeps:
         chosen = np.where(lasts(current) & np.isfinite(sky.backhaul_ms[current]), current, NONE)
     choose(np.flatnonzero(chosen == NONE))
-    # Few first choices set within the slot, so the table of its finish is made only for those.
+    # The chosen satellite rarely sets within the slot, so visibility at the end of the slot is
+    # computed for all candidates only for the terminals where it does.
     choose(np.flatnonzero((chosen != NONE) & ~lasts(chosen)), (then, sky.finish_km))
     return chosen
 
 
 def _best(policy: SelectionPolicy, view: TerminalView, usable: BoolArray) -> IntArray:
-    """A score of minus infinity refuses a satellite."""
+    """Return each terminal's highest-scoring usable satellite, or `NONE` if there is none.
+
+    A score of minus infinity excludes a satellite.
+    """
     answer = np.asarray(policy.score(view))
     if answer.shape in (usable.shape, usable.shape[1:]) and answer.dtype.kind in "biuf":
         scores = np.where(usable, answer, -np.inf)
-        best = scores.argmax(axis=1)  # the first NaN, if there is one
+        best = scores.argmax(axis=1)  # argmax returns the first NaN, if there is one
         score = scores[np.arange(best.size), best]
         if not np.isnan(score).any():
             return np.where(score > -np.inf, view.satellites[best], NONE)
     message = (
-        f"a policy returns a number, not NaN, for each of {usable.shape} terminals and satellites, "
-        f"as view.elevation_deg does; this one returned {answer.dtype} of shape {answer.shape}"
+        f"a policy must return numbers without NaN in an array of shape {usable.shape}, like "
+        f"view.elevation_deg; this one returned {answer.dtype} of shape {answer.shape}"
     )
     raise InputError("bad-function", message)
 
 
 class _Tiles:
-    """Some terminals, as `rows` in the order of their tiles."""
+    """A spatial index of terminals. `rows` lists the terminal indices, sorted by
+    geographic tile.
+    """
 
     def __init__(self, up: FloatArray, rows: IntArray) -> None:
         cube = ((_take(up, rows) + 1) * (_TILES_ACROSS / 2 - 1e-9)).astype(np.int16)
@@ -199,7 +239,10 @@ class _Tiles:
         self._firsts = np.flatnonzero(np.diff(tile[order], prepend=np.int16(-1)))
 
     def with_satellites(self, sky: SlotSky) -> Iterator[tuple[slice, IntArray]]:
-        """Parts of `rows`, each with the satellites that have a gateway and may be in its view."""
+        """Yield slices of `rows`, each with the satellites that those terminals might see.
+
+        Satellites without a path to a gateway are omitted.
+        """
         up = self._up
         firsts = self._firsts
         counts = np.diff(firsts, append=self.rows.size)
@@ -210,7 +253,8 @@ class _Tiles:
         radius_km = np.linalg.norm(sky.begin_km[served], axis=1)
         reach = _reach_rad(_LOWEST_KM, radius_km, sky.min_elevation_deg)
         reach += np.radians(_TILT_DEG)
-        # cos(angle) >= cos(reach + spread), as one product of a satellite's row and a tile's.
+        # A satellite may be visible in a tile if cos(angle) >= cos(reach + tile radius). The
+        # angle-sum identity turns that test into one dot product per satellite and tile.
         circles = np.array([*sky.begin_km[served].T / radius_km, -np.cos(reach), np.sin(reach)])
         tiles = np.column_stack([centres, cos, np.sqrt(np.maximum(1 - cos**2, 0))])
         for first, count, margin in zip(firsts, counts, _products(tiles, circles), strict=True):
@@ -221,23 +265,30 @@ class _Tiles:
 
 
 def _products(rows: FloatArray, columns: FloatArray) -> Iterator[FloatArray]:
-    """The rows of a product of matrices, which may be too large to hold at once."""
+    """Yield the rows of `rows @ columns`, computed in chunks to limit memory use."""
     for first in range(0, len(rows), 16):
         yield from rows[first : first + 16] @ columns
 
 
 def _reach_rad(ground_km: Any, orbit_km: Any, elevation_deg: float) -> FloatArray:
-    """The angle at the Earth's centre within which a satellite stands at least so high."""
+    """Return the angular radius of a satellite's footprint, measured at the Earth's centre.
+
+    Args:
+        ground_km: The terminal's distance from the Earth's centre.
+        orbit_km: The satellite's distance from the Earth's centre.
+        elevation_deg: The minimum elevation, which defines the edge of the footprint.
+    """
     elevation = np.radians(elevation_deg)
     cos = np.minimum(ground_km * np.cos(elevation) / orbit_km, 1)
     return np.asarray(np.arccos(cos) - elevation)
 
 
 class _SightLines:
-    """Between terminals at p, with the zenith u, and satellites at s.
+    """Ranges and elevations from many terminals to many satellites, computed as matrix products.
 
-    The square of the range is s.s - 2 p.s + p.p, and the height over the horizon u.s - u.p: each a
-    product of a row of the terminal and a column of the satellite.
+    For a terminal at p with zenith u and a satellite at s, the squared range is s.s - 2 p.s + p.p,
+    and the satellite's height above the horizon plane is u.s - u.p. Each is the dot product of a
+    vector that depends only on the terminal and one that depends only on the satellite.
     """
 
     def __init__(self, terminals: IntArray, where: Whereabouts, s: FloatArray) -> None:
@@ -249,7 +300,7 @@ class _SightLines:
         self._height_columns = np.vstack([s.T, -np.ones(len(s))])
 
     def to(self, part: slice, satellites: IntArray) -> tuple[FloatArray, FloatArray]:
-        """The sine of the elevation and the range, of a part of the terminals and satellites."""
+        """Return sine of elevation and range in km from a slice of terminals to each satellite."""
         range_km = self._range_rows[part] @ self._range_columns.take(satellites, axis=1)
         sin = self._height_rows[part] @ self._height_columns.take(satellites, axis=1)
         sin /= np.sqrt(range_km, out=range_km)
@@ -259,14 +310,14 @@ class _SightLines:
 def sight(
     where: Whereabouts, sites_km: FloatArray, satellite: IntArray
 ) -> tuple[FloatArray, FloatArray]:
-    """The sine of the elevation and the range, of one satellite from each terminal."""
+    """Return the sine of the elevation and the range in km from terminal i to `satellite[i]`."""
     line = _take(sites_km, satellite) - where.position_km
     range_km = np.sqrt(_dots(line, line))
     return _dots(line, where.up) / range_km, range_km
 
 
 def _take(vectors: FloatArray, rows: IntArray) -> FloatArray:
-    """With contiguous columns, as in `Whereabouts`."""
+    """Select rows of `vectors`, keeping the column-major layout that `Whereabouts` uses."""
     return vectors.T.take(rows, axis=1).T
 
 

@@ -1,4 +1,7 @@
-"""A `Study`: a sky with its link policy over a span of time, opened as `meshd route` opens it."""
+"""The common input of all studies: a constellation and its link policy over a time span.
+
+`open_study` loads the constellation from the same options as `meshd route`.
+"""
 
 from __future__ import annotations
 
@@ -24,15 +27,18 @@ from protocols.errors import InputError
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
 
 EPOCH = "2026-01-01T12:00:00Z"
-"""Where a study of a preset begins, as a scenario does: the same command has the same result."""
+"""Default start time for studies of a preset constellation.
+
+It is fixed, as in scenarios, so that the same command always gives the same result.
+"""
 
 Advance: TypeAlias = Callable[[float], None]
-"""Is told the share of the work that is done."""
+"""A progress callback, called with the fraction of the work that is done, from 0 to 1."""
 
 
 @dataclass(frozen=True)
 class Study:
-    """An opened sky, and the span [start, end)."""
+    """A loaded constellation or imported contact plan, and the time span [start, end) to study."""
 
     context: OfflineContext
     start: Instant
@@ -40,19 +46,26 @@ class Study:
 
     @property
     def places(self) -> tuple[str, ...]:
-        """The names of the places that it was opened for."""
+        """Names of the places that were passed to `open_study`, in the same order."""
         return self.context.names
 
     @property
     def sky(self) -> Sky:
-        """Raises InputError "no-sky" for an imported plan."""
+        """The constellation's satellites and ground stations.
+
+        Raises:
+            InputError: "no-sky" if the study uses an imported contact plan, which has no orbits.
+        """
         if self.context.loaded is None:
-            message = "this needs orbits, and a plan has none: give --constellation or --catalog"
+            message = (
+                "this study needs orbits, which a plan lacks: use --constellation or --catalog"
+            )
             raise InputError("no-sky", message)
         return self.context.loaded.sky
 
     @property
     def has_orbits(self) -> bool:
+        """Whether the study has a constellation, as opposed to only an imported contact plan."""
         return self.context.loaded is not None
 
     @property
@@ -62,15 +75,23 @@ class Study:
 
     @cached_property
     def plan(self) -> ContactPlan:
-        """It goes on for what is under way at the end: a routing rule follows it to its target."""
+        """The contact plan for the study's span, plus 5 s.
+
+        The extra time lets a routing rule follow a packet that is still in flight at the end of the
+        span to its destination.
+        """
         return self.plan_over(self.start, self.end + 5 * SECOND)
 
     def plan_over(self, start: Instant, end: Instant) -> ContactPlan:
-        """The plan of the same sky for another span."""
+        """Return the contact plan of the same constellation for a different time span."""
         return self.context.plan(start, end)
 
     def site_of(self, place: str) -> int:
-        """The site of a name, a city's other name or a point. Raises NotFound "unknown-site"."""
+        """Return the site index of a place, given by name, alternative city name or coordinates.
+
+        Raises:
+            NotFound: "unknown-site" if the study has no such site.
+        """
         if not self.has_orbits:
             return self.plan.index_of(place)
         found = place_in(self.sky, place)
@@ -78,13 +99,13 @@ class Study:
 
     @property
     def graph(self) -> ContactMultigraph:
-        """Of a study with orbits."""
+        """The contact plan in the format of the routing kernels. Requires a study with orbits."""
         graph = graph_of(self.plan)
         assert graph is not None
         return graph
 
     def with_stations(self, stations: Sequence[GroundStation]) -> Study:
-        """With more stations. One that has the name of a station of the sky is that one."""
+        """Return a copy with more ground stations, skipping any whose name already exists."""
         own = {fold(station.name) for station in self.sky.stations}
         more = [station for station in stations if fold(station.name) not in own]
         sky = self.sky.with_stations((*self.sky.stations, *more))
@@ -93,20 +114,26 @@ class Study:
         return replace(self, context=context)
 
     def instants(self, step: Duration, count_max: int) -> range:
-        """The start and each step after it. Raises InputError "bad-step"."""
+        """Return the sample times of the study, `step` apart and beginning at its start.
+
+        Raises:
+            InputError: "bad-step" if `step` is below 1 ms or gives more than `count_max` samples.
+        """
         if step < MILLISECOND or -(-(self.end - self.start) // step) > count_max:
-            message = f"a step is 1ms or more, and there are at most {count_max:,} of them"
-            raise InputError("bad-step", f"{message}: give a longer one, or a shorter --for")
+            message = f"a step must be at least 1ms, and at most {count_max:,} steps are allowed"
+            raise InputError("bad-step", f"{message}: use a longer step or a shorter --for")
         return range(self.start, self.end, step)
 
     def fixed_positions_km(self, at: Instant) -> FloatArray:
-        """Earth-fixed positions of all sites, (sites, 3)."""
+        """Return the Earth-fixed positions of all sites at time `at`, with shape (sites, 3)."""
         assert self.plan.trajectory is not None
         inertial = self.plan.trajectory.positions_km(at)
         return np.asarray(to_fixed(inertial[None], np.array([at], dtype=np.int64))[0])
 
     def map_points(self, at: Instant) -> FloatArray:
-        """Longitude and geocentric latitude of all sites in degrees, (sites, 2)."""
+        """Return longitude and geocentric latitude of all sites in degrees, with shape
+        (sites, 2).
+        """
         fixed = self.fixed_positions_km(at)
         longitudes = np.degrees(np.arctan2(fixed[:, 1], fixed[:, 0]))
         return np.column_stack([longitudes, latitudes_deg(fixed)])
@@ -115,15 +142,21 @@ class Study:
 def open_study(
     source: OfflineSource, places: Sequence[str] = (), at: str | None = None, duration: str = "1s"
 ) -> Study:
-    """Load a sky with stations at these places, and warn of what is doubtful in it.
+    """Load a constellation or plan for a study, and print warnings about questionable input.
 
-    Without `at` a catalogue begins at its newest elements. Raises what `OfflineSource.open` does.
+    Errors from `OfflineSource.open` are passed on.
+
+    Args:
+        places: Places at which to add ground stations.
+        at: The start time. By default a preset starts at `EPOCH`, and a catalogue at the epoch of
+            its newest orbital elements.
+        duration: The length of the study, such as "10m".
     """
     length = links_span(duration)
     context = source.open(places)
     start = _first_instant(context)
     start = parse_time(at, start) if at else start
-    start += -start % MILLISECOND  # as the command that repeats it says
+    start += -start % MILLISECOND  # the recorded command has millisecond precision
     context.report_source(start, length)
     return Study(context, start, context.end_of(start, length))
 
@@ -136,17 +169,23 @@ def _first_instant(context: OfflineContext) -> Instant:
 
 
 def parse_step(text: str) -> Duration:
-    """Raises InputError "bad-duration" or "bad-step"."""
+    """Parse a time step such as "100ms", which must be a positive whole number of milliseconds.
+
+    Raises:
+        InputError: "bad-duration" if the text is not a duration, else "bad-step" if it is invalid.
+    """
     step = parse_duration(text)
     if step <= 0 or step % MILLISECOND:
-        raise InputError("bad-step", f"a step is whole milliseconds, 1ms or more, not {text}")
+        raise InputError(
+            "bad-step", f"a step must be a whole number of ms, at least 1ms, not {text}"
+        )
     return step
 
 
 def ignore_progress(share: float) -> None:
-    """The `Advance` of callers that show none."""
+    """Discard a progress update. This is the default progress callback."""
 
 
 def part_of(advance: Advance, number: int, count: int) -> Advance:
-    """For one of so many equal parts of the work, counted from 0."""
+    """Return a progress callback for part `number` (from 0) of `count` equal parts of the work."""
     return lambda share: advance((number + share) / count)

@@ -1,7 +1,8 @@
-"""What terminals meet over a span: hand-overs and round trips, and the load of beams and gateways.
+"""Statistics for `meshsim terminals`: handovers, RTTs, and the load on beams and gateways.
 
-An hour of 100,000 terminals has ten million hand-overs. All count in the summary and the figures,
-which are of histograms; the tables have a row for each only of the terminals that are followed.
+One hour with 100,000 terminals has millions of handovers, too many to store. The summary and
+figures cover all of them by using histograms. The tables have individual rows only for a small set
+of "followed" terminals.
 """
 
 from __future__ import annotations
@@ -23,38 +24,47 @@ from sim.research.study import Advance, Study, ignore_progress
 from sim.research.tracks import Fleet
 
 FOLLOWED_ROWS_MAX = 2_000_000
-"""Followed terminals times slots."""
+"""Maximum number of rows in `terminals.csv`, which has one per followed terminal and slot."""
 
 CELL_KM = 24.0
-"""The width of what one beam covers."""
+"""Width of the ground cell that one satellite beam covers."""
 PACKET_BITS = 12_000
+"""Packet size (1,500 bytes) used to express the data lost in a handover as a packet count."""
 
 MEASURES = {
     "rtt_ms": "round trip to the gateway, ms",
-    "gap_ms": "gap of a hand-over, ms",
-    "lost_packets": "packets lost in a hand-over",
-    "rtt_step_ms": "step of the round trip in a hand-over, ms",
+    "gap_ms": "gap of a handover, ms",
+    "lost_packets": "packets lost in a handover",
+    "rtt_step_ms": "step of the round trip in a handover, ms",
     "satellite_terminals": "terminals of a satellite in use",
     "satellite_beams": "beams of a satellite in use",
     "beam_load_percent": "load of a beam, %",
     "gateway_gbps": "load of a gateway in use, Gb/s",
     "feeder_load_percent": "load of a gateway's link in use, %",
 }
+"""Printed label of each quantity whose distribution `meshsim terminals` reports."""
 
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """What each terminal receives, and what a beam carries under a clear sky."""
+    """The downlink rate of each user terminal, and the capacity of a beam in clear weather."""
 
     terminal_bps: float = 1e6
     beam_bps: float = 1e9
 
 
 class Histogram:
-    """Counts values that are not negative, to 11 bits: a quantile is at most 0.05 % off."""
+    """A fixed-size, log-linear histogram of non-negative values, for approximate quantiles.
+
+    Values are rounded to 11 significant bits, so a quantile has a relative error of at most 0.05%.
+    """
 
     _SHIFT = 13
-    """Of a float32's 23 bits of mantissa, which rise with the value as its exponent does."""
+    """Number of low mantissa bits dropped from a float32 to get its bin index.
+
+    This works because the bit patterns of non-negative floats sort in the same order as their
+    values.
+    """
 
     def __init__(self) -> None:
         self._counts = np.zeros(1 << (31 - self._SHIFT), np.int64)
@@ -68,7 +78,7 @@ class Histogram:
             self._most = max(self._most, float(values.max()))
 
     def quantiles(self, shares: Any) -> FloatArray:
-        """NaN without values."""
+        """Return the quantiles at the given fractions (0 to 1), or NaNs if there are no values."""
         total = np.cumsum(self._counts)
         if total[-1] == 0:
             return np.full(len(shares), np.nan)
@@ -77,6 +87,7 @@ class Histogram:
         return np.asarray(np.minimum(values, self._most))
 
     def summary(self) -> dict[str, float]:
+        """Return the median, the 90th and 99th percentiles and the maximum, or NaNs if empty."""
         p50, p90, p99 = self.quantiles((0.5, 0.9, 0.99)).tolist()
         return {"p50": p50, "p90": p90, "p99": p99, "max": self._most if p50 == p50 else np.nan}
 
@@ -89,13 +100,21 @@ def study_terminals(
     followed: int,
     advance: Advance = ignore_progress,
 ) -> Findings:
-    """The first `followed` terminals have rows. Raises "study-too-large", and as `slots_of`."""
+    """Simulate user terminals over the study's span and summarise handovers, RTTs and load.
+
+    Args:
+        followed: The number of terminals, from the start of the fleet, that get table rows.
+
+    Raises:
+        InputError: "study-too-large" if `followed` times the number of slots exceeds
+            `FOLLOWED_ROWS_MAX`, and any error of `slots_of`.
+    """
     followed = min(followed, fleet.size)
     slots = len(slot_edges(study, model.slot_ns)) - 1
     if followed * slots > FOLLOWED_ROWS_MAX:
-        message = f"followed terminals times slots are {followed * slots:,}"
+        message = f"{followed:,} followed terminals times {slots:,} slots exceed the limit"
         raise InputError(
-            "study-too-large", f"{message}, at most {FOLLOWED_ROWS_MAX:,}: lower --follow"
+            "study-too-large", f"{message} of {FOLLOWED_ROWS_MAX:,} rows: lower --follow"
         )
     tally = _Tally(study, fleet, usage, followed)
     for state in slots_of(study, fleet, model):
@@ -105,11 +124,13 @@ def study_terminals(
 
 
 class _Tally:
+    """Accumulator that turns a sequence of slot states into histograms, tables and figures."""
+
     def __init__(self, study: Study, fleet: Fleet, usage: Usage, followed: int) -> None:
         self._study = study
         self._fleet = fleet
         self._usage = usage
-        self._sites = np.array([*study.sky.names, ""], dtype=object)  # NONE is the last
+        self._sites = np.array([*study.sky.names, ""], dtype=object)  # index NONE (-1) gives ""
         self._followed = np.array([fleet.name_of(n) for n in range(followed)], dtype=object)
         self._histograms = {name: Histogram() for name in MEASURES}
         self._tables: dict[str, list[Columns]] = {}
@@ -151,9 +172,10 @@ class _Tally:
             self._tables.setdefault(name, []).append({"after_s": after_s, **columns})
 
     def _beams(self, state: SlotState, served: IntArray) -> tuple[IntArray, FloatArray]:
-        """The beams of each satellite in use, and the load of each beam in percent.
+        """Return the number of beams of each satellite in use, and each beam's load in percent.
 
-        A satellite has a beam on each cell in which it serves a terminal. Rain takes more of it.
+        A satellite has one beam for each ground cell in which it serves a terminal. A terminal
+        under rain fade needs a larger share of its beam for the same rate.
         """
         x, y, z = state.where.up.T.take(served, axis=1)
         cells_per_rad = EARTH_MEAN_RADIUS_KM / CELL_KM
@@ -165,7 +187,7 @@ class _Tally:
         return np.unique(keys >> 24, return_counts=True)[1], 100 * needed_bps / self._usage.beam_bps
 
     def _gateways(self, state: SlotState, terminals: IntArray) -> tuple[FloatArray, Columns]:
-        """The load of each feeder link in use in percent, and the rows of gateways in use."""
+        """Return the load in percent of each used feeder link, and table rows of used gateways."""
         network = state.network
         in_use = terminals > 0
         rate_bps = self._usage.terminal_bps
@@ -191,7 +213,7 @@ class _Tally:
             "longitude_deg": np.degrees(np.arctan2(y, x)),
             "satellite": self._sites[state.satellite[rows]],
             "gateway": self._sites[state.gateway[rows]],
-            "elevation_deg": state.elevation_deg[rows].copy(),  # a view would keep all rows
+            "elevation_deg": state.elevation_deg[rows].copy(),  # a view would pin the whole array
             "rtt_ms": state.rtt_ms[rows].copy(),
             "rate_share": state.rate_share[rows].copy(),
         }
@@ -228,7 +250,7 @@ class _Tally:
             }
             return PaperFigure(lambda axes: draw_distributions(axes, runs, label, bands=False))
 
-        times = {"Round trip": "rtt_ms", "Its step": "rtt_step_ms", "Gap": "gap_ms"}
+        times = {"Round trip": "rtt_ms", "Round-trip step": "rtt_step_ms", "Gap": "gap_ms"}
         loads = {"Beams": "beam_load_percent", "Links of gateways": "feeder_load_percent"}
         figures = {
             "delays": distributions(times, "Time (ms)"),

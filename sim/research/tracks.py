@@ -1,6 +1,7 @@
-"""Where terminals are: fixed ones, those on great circles, and those on a track of GPX or CSV.
+"""Positions of user terminals: fixed, moving along great circles, or following GPX or CSV tracks.
 
-A `Fleet` holds them all. Directions are unit normals of the ellipsoid in the Earth-fixed frame.
+A `Fleet` holds all terminals of a study. A location is represented by its "up" vector, which is the
+unit normal of the Earth's ellipsoid in the Earth-fixed frame.
 """
 
 from __future__ import annotations
@@ -27,35 +28,50 @@ from sim.research.inputs import cells_of, column_like, parse_instant, parse_numb
 from sim.research.population import CITIES_MAX, largest_cities
 
 TERMINALS_MAX = 1_000_000
+"""Maximum number of user terminals in one study."""
+
 SPREAD_KM = 50.0
-"""The standard deviation of a scattered terminal's distance east and north of its city."""
+"""Standard deviation of a randomly placed terminal's east and north offsets from its city."""
 
 _EQUATOR_KM = float(ecef_km([GroundStation("equator", 0, 0)])[0, 0])
+"""Equatorial radius of the Earth's ellipsoid."""
+
 _POLE_KM = float(ecef_km([GroundStation("pole", 90, 0)])[0, 2])
+"""Polar radius of the Earth's ellipsoid."""
+
 _AXES_SQUARED = np.array([_EQUATOR_KM, _EQUATOR_KM, _POLE_KM]) ** 2
+"""Squared semi-axes of the Earth's ellipsoid along x, y and z, in km²."""
 
 
 class Vehicle(NamedTuple):
+    """The constant speed and altitude of a moving terminal."""
+
     speed_km_h: float
     altitude_km: float
 
 
 FLIGHT = Vehicle(900.0, 11.0)
+"""Speed and altitude of an airliner at cruise."""
+
 SHIP = Vehicle(37.0, 0.0)
-"""An airliner at cruise, and a ship at 20 knots."""
+"""Speed and altitude of a ship sailing at 20 knots."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Track:
-    """A named terminal that goes along great circles between points; it rests before and after."""
+    """The trajectory of a named terminal, as timed waypoints joined by great circles.
+
+    The terminal is stationary before the first waypoint and after the last.
+    """
 
     name: str
     instants: IntArray
     up: FloatArray
+    """Unit normal of the ellipsoid at each waypoint, with shape (waypoints, 3)."""
     altitude_km: FloatArray
 
     def at(self, at: Instant) -> tuple[FloatArray, float]:
-        """Its direction and altitude."""
+        """Return the terminal's up vector and its altitude in km at time `at`."""
         after = int(np.searchsorted(self.instants, at, side="right"))
         a = max(after - 1, 0)
         b = min(after, self.instants.size - 1)
@@ -66,7 +82,10 @@ class Track:
 
 
 def _heading(origin: FloatArray, destination: FloatArray) -> tuple[FloatArray, FloatArray]:
-    """The unit tangent of the great circle at its origin, and its angle; by row."""
+    """Return the initial unit tangent and the arc in radians of the great circle between points.
+
+    The arguments are unit vectors, or arrays with one unit vector per row.
+    """
     cos = (origin * destination).sum(axis=-1, keepdims=True)
     across = destination - cos * origin
     sin = np.linalg.norm(across, axis=-1, keepdims=True)
@@ -74,16 +93,24 @@ def _heading(origin: FloatArray, destination: FloatArray) -> tuple[FloatArray, F
 
 
 def _along(origin: FloatArray, heading: FloatArray, angle: FloatArray) -> FloatArray:
+    """Return the unit vector `angle` radians from `origin` along the great circle with
+    `heading`.
+    """
     return np.asarray(origin * np.cos(angle) + heading * np.sin(angle))
 
 
 def track_through(places: Sequence[GroundStation], vehicle: Vehicle, start: Instant) -> Track:
-    """From the first place through all others. Raises InputError "bad-track"."""
+    """Build the track of a vehicle that leaves the first place at `start` and visits the others.
+
+    Raises:
+        InputError: "bad-track" if there are fewer than two places, or two consecutive places are
+            identical or antipodal.
+    """
     name = "-".join(place.name for place in places)
     up = zenith(places)
     angles = _heading(up[:-1], up[1:])[1][:, 0]
     if len(places) < 2 or not ((angles > 1e-9) & (angles < np.pi - 1e-6)).all():
-        message = "give two places or more, none the same as or opposite to the one before"
+        message = "give two or more places; consecutive places must not be identical or antipodal"
         raise InputError("bad-track", f"{name}: {message}")
     hours = np.cumsum([0, *angles]) * EARTH_MEAN_RADIUS_KM / vehicle.speed_km_h
     instants = start + (hours * HOUR).astype(np.int64)
@@ -91,32 +118,49 @@ def track_through(places: Sequence[GroundStation], vehicle: Vehicle, start: Inst
 
 
 def resting_at(place: GroundStation) -> Track:
-    """A fixed terminal with a name."""
+    """Return the track of a stationary terminal that is located at and named after `place`."""
     return Track(place.name, np.zeros(1, np.int64), zenith([place]), np.array([place.altitude_km]))
 
 
 # --- files ----------------------------------------------------------------------------------------
 
 _TIME = r"(DATE_?)?TIME(STAMP)?(_UTC)?|UTC"
+"""Pattern for the name of the time column in a CSV track."""
+
 _LATITUDE = r"LAT(ITUDE)?(_DEG\w*)?"
+"""Pattern for the name of the latitude column in a CSV track."""
+
 _LONGITUDE = r"(LON(G|GITUDE)?|LNG)(_DEG\w*)?"
+"""Pattern for the name of the longitude column in a CSV track."""
+
 _ALTITUDE = r"(ALT(ITUDE)?|ELE(VATION)?|HEIGHT)(_\w+)?"
+"""Pattern for the name of the altitude column in a CSV track, with an optional unit suffix."""
+
 _THOUSANDS = re.compile(r"[1-9]\d?\.\d{3}")
-"""As 11.000 is, unless other numbers of its row have so many decimals too."""
+"""Pattern for an altitude such as 11.000, whose dot might be a thousands separator.
+
+Such a value in metres or feet is rejected, unless the row's latitude also has three or more
+decimals.
+"""
 _KM_IN = {"M": 1e-3, "METERS": 1e-3, "METRES": 1e-3, "KM": 1.0, "FT": 0.3048e-3, "FEET": 0.3048e-3}
+"""Kilometres per unit, for each unit suffix that an altitude column's name may have."""
 
 
 def read_track(path: Path) -> Track:
-    """A GPX file, or a CSV file of time, latitude, longitude and altitude, in any order of rows.
+    """Read a terminal's track from a GPX file, or a CSV file of times and coordinates.
 
-    Raises InputError "bad-track".
+    A CSV file has columns for time, latitude, longitude and, optionally, altitude. Points may be in
+    any order. The track is named after the file.
+
+    Raises:
+        InputError: "bad-track" if the file is invalid or has no points.
     """
     with reading("bad-track", path):
         text = read_user_text(path)
         points = _gpx_points(text) if text.lstrip().startswith("<") else _csv_points(text)
         rows = sorted(points, key=lambda point: point[0])
         if not rows:
-            raise ValueError("it has no point of a track")
+            raise ValueError("the file has no track points")
     places = [place for _, place in rows]
     instants = np.array([at for at, _ in rows], dtype=np.int64)
     return Track(path.stem, instants, zenith(places), np.array([p.altitude_km for p in places]))
@@ -128,7 +172,7 @@ def _place(latitude: str, longitude: str, altitude: str, unit_km: float) -> Grou
     except InputError:
         point = None
     if point is None or point.height_m:
-        raise ValueError(f"{latitude!r} and {longitude!r} are no latitude and longitude")
+        raise ValueError(f"{latitude!r} and {longitude!r} are not a latitude and a longitude")
     altitude_km = parse_number(altitude or "0", "the altitude") * unit_km
     return check_station(GroundStation(*point[:3], altitude_km))
 
@@ -143,7 +187,9 @@ def _gpx_points(text: str) -> Iterator[tuple[Instant, GroundStation]]:
         with reading("bad-track", f"point {number}"):
             time, altitude = (point.findtext(f"{{*}}{tag}", "").strip() for tag in ("time", "ele"))
             if not time:
-                raise ValueError("it has no time; --flight and --ship go through places by speed")
+                raise ValueError(
+                    "it has no time; for a route without times, use --flight or --ship"
+                )
             place = _place(point.get("lat", ""), point.get("lon", ""), altitude, 1e-3)
             at = parse_instant(time)
         yield at, place
@@ -155,7 +201,7 @@ def _csv_points(text: str) -> Iterator[tuple[Instant, GroundStation]]:
         rows = read_table(text, lambda header: all(column_like(header, form) for form in forms))
     except InputError as error:
         raise ValueError(
-            f"{error.message}; they are time, latitude, longitude, altitude_m"
+            f"{error.message}; expected columns: time, latitude, longitude, altitude_m"
         ) from None
     for row in rows:
         with reading("bad-track", f"line {row.line}"):
@@ -171,32 +217,41 @@ def _csv_points(text: str) -> Iterator[tuple[Instant, GroundStation]]:
                 and _THOUSANDS.fullmatch(altitude)
                 and not re.search(r"\d{3}$", latitude)
             ):
-                raise ValueError(f"the altitude {altitude} may part thousands: write it without")
+                raise ValueError(f"the altitude {altitude} is ambiguous: omit thousands separators")
             place = _place(latitude, longitude, altitude, unit_km)
             at = parse_instant(time)
         yield at, place
 
 
-# --- many -----------------------------------------------------------------------------------------
+# --- fleets ---------------------------------------------------------------------------------------
 
 
 class Whereabouts(NamedTuple):
-    """Of all terminals at an instant, by row. Columns are contiguous: NumPy loops along them."""
+    """The positions of all user terminals at one instant, with one row per terminal.
+
+    The arrays are column-major, so that NumPy's inner loops run over the terminals.
+    """
 
     up: FloatArray
+    """Unit normal of the Earth's ellipsoid at each terminal, in the Earth-fixed frame."""
     altitude_km: FloatArray
     position_km: FloatArray
+    """Position of each terminal in the Earth-fixed frame."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Fleet:
-    """The terminals of tracks, then fixed ones without names, then airliners without names."""
+    """All user terminals of a study.
+
+    Terminals are numbered in this order: named terminals with a track, randomly placed fixed
+    terminals, and randomly placed airliners.
+    """
 
     tracks: tuple[Track, ...]
     homes: FloatArray
-    """Directions of those without names, at `start`."""
+    """Up vectors of the randomly placed terminals at time `start`, with airliners last."""
     headings: FloatArray
-    """Of the last rows of `homes`, which fly straight on."""
+    """Unit tangent of the great circle that each randomly placed airliner follows."""
     start: Instant
 
     @property
@@ -204,12 +259,14 @@ class Fleet:
         return len(self.tracks) + len(self.homes)
 
     def name_of(self, terminal: int) -> str:
+        """Return the name of a terminal's track, or a generated name such as "fixed-7"."""
         if terminal < len(self.tracks):
             return self.tracks[terminal].name
         kind = "fixed" if terminal < self.size - len(self.headings) else "flight"
         return f"{kind}-{terminal - len(self.tracks) + 1}"
 
     def at(self, at: Instant) -> Whereabouts:
+        """Return the positions of all terminals at time `at`."""
         up = np.empty((self.size, 3), order="F")
         up[len(self.tracks) :] = self.homes
         altitude_km = np.zeros(self.size)
@@ -219,19 +276,27 @@ class Fleet:
         angle = FLIGHT.speed_km_h * (at - self.start) / HOUR / EARTH_MEAN_RADIUS_KM
         up[flying] = _along(up[flying], self.headings, np.array(angle))
         altitude_km[flying] = FLIGHT.altitude_km
-        # The point of the ellipsoid that has this normal.
+        # Find the point on the ellipsoid with this normal, then add the altitude along it.
         scale = 1 / np.sqrt(np.einsum("ij,ij,j->i", up, up, _AXES_SQUARED))
         position_km = up.T * (_AXES_SQUARED[:, None] * scale + altitude_km)
         return Whereabouts(up, altitude_km, position_km.T)
 
 
 def fleet_of(tracks: Sequence[Track], fixed: int, flying: int, start: Instant, seed: int) -> Fleet:
-    """Terminals around cities, and on the way between two, drawn by population.
+    """Build a fleet from named tracks and randomly placed terminals.
 
-    Raises InputError "bad-count".
+    Args:
+        fixed: The number of stationary terminals to scatter around cities, weighted by population.
+        flying: The number of airliners. Each starts at a random point on the great circle between
+            two cities, which are also weighted by population.
+
+    Raises:
+        InputError: "bad-count" if the total is not between 1 and `TERMINALS_MAX`.
     """
     if not 1 <= (size := len(tracks) + fixed + flying) <= TERMINALS_MAX:
-        raise InputError("bad-count", f"a study has 1 to {TERMINALS_MAX:,} terminals, not {size:,}")
+        raise InputError(
+            "bad-count", f"a study needs 1 to {TERMINALS_MAX:,} terminals, not {size:,}"
+        )
     cities = largest_cities(CITIES_MAX)
     generator = np.random.default_rng(seed)
     people = np.array([city.population for city in cities], dtype=np.float64)

@@ -1,6 +1,7 @@
-"""Traffic over a sky: what each pair gets and which links are full, at each step of a span.
+"""Flow-level traffic study: the rate that each pair gets and the links that are saturated.
 
-`share_at` has the flows of one instant, `study_traffic` the findings of all.
+`share_at` computes the flows at one instant. `study_traffic` repeats that over a time span and
+builds the tables and figures of `meshsim traffic`.
 """
 
 from __future__ import annotations
@@ -39,28 +40,40 @@ from sim.research.rain import Rain
 from sim.research.study import Advance, Study, ignore_progress
 
 INSTANTS_MAX = 1_500
+"""Maximum number of instants at which one traffic study computes flows."""
+
 PAIR_ROWS_MAX = 5_000_000
-"""Pairs times instants."""
+"""Maximum number of rows in `pairs.csv`, which has one per source-target pair and instant."""
 
 Optimum: TypeAlias = Literal["paths", "links", "none"]
-"""Over which paths the greatest sum is sought: the candidates, or all."""
+"""The paths over which total throughput is maximised.
+
+"paths" uses each pair's candidate paths, "links" allows any path, and "none" skips the
+optimisation.
+"""
 
 GBPS = 1e9
+"""Bits per second in one Gb/s."""
 
 
 @dataclass(frozen=True, slots=True)
 class TrafficModel:
-    """The demand by instant, and how it is carried."""
+    """Parameters of a traffic study: the demand, and how it is routed and optimised."""
 
     demand: Callable[[Instant], Demand]
+    """Function that returns the traffic matrix for a given time."""
     paths: int = 1
+    """Maximum number of link-disjoint paths for each source-target pair."""
     optimum: Optimum = "paths"
     rain: Rain | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Shares:
-    """The flows of one instant. `sources` and `targets` are the sites of the demand's pairs."""
+    """The allocation of link capacity to source-target pairs at one instant.
+
+    `sources` and `targets` hold the site indices of each pair in `demand`.
+    """
 
     at: Instant
     network: Network
@@ -69,25 +82,32 @@ class Shares:
     targets: IntArray
     paths: PathSet
     path_bps: FloatArray
-    """Max-min fair."""
+    """Max-min fair rate of each path in `paths`."""
     optimum_bps: FloatArray
-    """By pair; NaN where it was not sought."""
+    """Rate of each pair when total throughput is maximised, or NaN if that was skipped."""
 
     @property
     def fair_bps(self) -> FloatArray:
-        """By pair."""
+        """Max-min fair rate of each pair, summed over its paths."""
         return np.bincount(self.paths.pair, self.path_bps, self.sources.size).astype(np.float64)
 
     @property
     def load_bps(self) -> FloatArray:
-        """By arc."""
+        """Traffic on each arc (directed link) under the max-min fair allocation."""
         return np.asarray(self.paths.arcs.T @ self.path_bps)
 
 
 def share_at(study: Study, model: TrafficModel, at: Instant) -> Shares:
-    """Raises InputError "bad-count" or "study-too-large", NotFound "unknown-site"."""
+    """Route the demand at time `at` and compute its max-min fair and maximum-throughput rates.
+
+    Raises:
+        InputError: "bad-count" if `model.paths` is out of range, "bad-demand" if a pair's ends are
+            the same site, "bad-options" if a routing rule is combined with several paths, and
+            "study-too-large" if the linear program is too large.
+        NotFound: "unknown-site" if the demand names a place that is not in the study.
+    """
     if not 1 <= model.paths <= PATHS_MAX:
-        raise InputError("bad-count", f"a pair has 1 to {PATHS_MAX} paths, not {model.paths}")
+        raise InputError("bad-count", f"--paths must be 1 to {PATHS_MAX}, not {model.paths}")
     demand = model.demand(at)
     network = network_at(study, at, model.rain)
     sites = np.array([study.site_of(name) for name in demand.names], dtype=np.int64)
@@ -95,13 +115,13 @@ def share_at(study: Study, model: TrafficModel, at: Instant) -> Shares:
     targets = sites[demand.target]
     if (same := np.flatnonzero(sources == targets)).size:
         a, b = (demand.names[end[same[0]]] for end in (demand.source, demand.target))
-        raise InputError("bad-demand", f"{a} sends to {b}, and both are one site of this sky")
+        raise InputError("bad-demand", f"{a} sends to {b}, but both names refer to the same site")
     if (rule := rule_of(study.plan)) is None:
         paths = candidate_paths(network, sources, targets, model.paths)
     elif model.paths == 1:
         paths = paths_by_rule(network, rule, sources, targets, at)
     else:
-        raise InputError("bad-options", "a routing rule gives a pair one path: leave --paths out")
+        raise InputError("bad-options", "a routing rule gives each pair one path: omit --paths")
     optimum = np.full(sources.size, np.nan)
     if model.optimum == "links":
         optimum = optimum_over_links(network, sources, targets, demand.rate_bps)
@@ -115,9 +135,17 @@ def share_at(study: Study, model: TrafficModel, at: Instant) -> Shares:
 def study_traffic(
     study: Study, model: TrafficModel, instants: range, advance: Advance = ignore_progress
 ) -> tuple[Findings, Shares]:
-    """The findings of all instants, and the flows of the first. Raises as `share_at`."""
+    """Compute the flows at each of `instants` and build the study's summary, tables and figures.
+
+    Returns:
+        The findings, and the flows at the first instant.
+
+    Raises:
+        InputError: "study-too-large" if pairs times instants exceeds `PAIR_ROWS_MAX`, and any error
+            of `share_at`.
+    """
     if (rows := model.demand(instants[0]).source.size * len(instants)) > PAIR_ROWS_MAX:
-        message = f"pairs times instants are {rows:,}, at most {PAIR_ROWS_MAX:,}"
+        message = f"pairs times instants is {rows:,}, above the limit of {PAIR_ROWS_MAX:,}"
         raise InputError("study-too-large", f"{message}: give fewer --pairs, or a longer --step")
     names = np.array(study.plan.names, dtype=object)
     first = share_at(study, model, instants[0])
@@ -187,7 +215,7 @@ def _totals(shares: Shares) -> dict[str, float]:
 
 
 def _fullest(shares: Shares, names: Any, count: int = 5) -> list[dict[str, Any]]:
-    """The full links on whose paths most demand is left unmet."""
+    """Return the `count` saturated links whose paths have the most unmet demand."""
     network = shares.network
     pair = shares.paths.pair
     unmet = (shares.demand.rate_bps - shares.fair_bps)[pair] / np.bincount(pair)[pair]
@@ -230,7 +258,7 @@ def _throughput_figure(instants: Columns) -> PaperFigure:
 def _map_figure(shares: Shares, points: FloatArray) -> PaperFigure:
     network = shares.network
     used = 100 * shares.load_bps / shares.network.capacity_bps
-    arcs = np.argsort(used, kind="stable")[np.count_nonzero(used == 0) :]  # the fullest on top
+    arcs = np.argsort(used, kind="stable")[np.count_nonzero(used == 0) :]  # busiest drawn last
 
     def paint(axes: Axes) -> None:
         draw_land(axes)

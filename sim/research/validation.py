@@ -1,7 +1,8 @@
-"""Measured round trips beside predicted ones, and what lies between them.
+"""Comparison of a terminal's measured round-trip times (RTTs) with the model's prediction.
 
-The prediction is light alone: terminal, satellites, gateway, and fibre to the point of presence
-(PoP). The measurement is taken apart slot by slot: the least round trip of a slot is its floor.
+The prediction is propagation delay only: from the terminal over satellites to a gateway, and over
+fibre to the point of presence (PoP). Measurements are grouped into Starlink's 15 s slots. The
+minimum RTT in a slot is called its floor, and the rest of an RTT is attributed to queueing.
 """
 
 from __future__ import annotations
@@ -35,9 +36,9 @@ from sim.research.study import Advance, Study, ignore_progress
 from sim.research.tracks import Fleet, resting_at
 
 PHASE_NS = 250 * MILLISECOND
-"""The round trips of all slots are laid over each other in bins of this length."""
+"""Bin width for grouping probes by their offset within a 15 s slot, across all slots."""
 PHASE_PROBES_MIN = 8
-"""With fewer in some bin nothing is said about the course of a slot."""
+"""Minimum number of probes that every bin needs for delay and loss within a slot to be reported."""
 
 
 def validate(
@@ -47,13 +48,22 @@ def validate(
     onwards: Sequence[GroundStation],
     advance: Advance = ignore_progress,
 ) -> Findings:
-    """The stations of the study are the gateways, from which fibre goes through `onwards`.
+    """Compare measured RTTs with predicted ones, slot by slot, and break down the difference.
 
-    Raises InputError "bad-window" or "no-route".
+    Args:
+        study: The constellation and time span. Its ground stations act as gateways.
+        terminal: The location of the user terminal that took the measurements.
+        onwards: The terrestrial route after the gateway: the PoP, then optionally the server.
+
+    Raises:
+        InputError: "bad-window" if no RTT was measured during the span, and "no-route" if the
+            terminal has no path to a gateway in any slot with measurements.
     """
     within = measured.during(study.start, study.end)
     if np.isnan(within.rtt_ms).all():
-        raise InputError("bad-window", "no round trip was measured then: change --at or --for")
+        raise InputError(
+            "bad-window", "no round trip was measured in this span: change --at or --for"
+        )
     edges = np.array(slot_edges(study, STARLINK_SLOT_NS))
     slot = np.searchsorted(edges, within.sent_at, side="right") - 1
     slots = {
@@ -63,8 +73,8 @@ def validate(
     }
     both = ~np.isnan(slots["floor_ms"]) & ~np.isnan(slots["predicted_ms"])
     if not both.any():
-        message = f"in this sky {terminal.name} has no satellite with a way to a gateway"
-        raise InputError("no-route", f"{message}: check the places, or take more shells")
+        message = f"{terminal.name} sees no satellite that has a path to a gateway"
+        raise InputError("no-route", f"{message}: check the places, or add more shells")
     phases = _by_phase(within, within.rtt_ms - slots["floor_ms"][slot])
     summary = {
         "format": measured.format,
@@ -86,7 +96,10 @@ def _mean(values: FloatArray) -> float:
 
 
 def _medians(values: FloatArray, group: IntArray, count: int) -> FloatArray:
-    """Of each group of numbers 0 to count - 1; NaN for one without known values."""
+    """Return the median of `values` in each group from 0 to `count - 1`, ignoring NaNs.
+
+    The median of a group without values is NaN.
+    """
     known = np.flatnonzero(~np.isnan(values))
     known = known[np.argsort(group[known], kind="stable")]
     parts = np.split(values[known], np.searchsorted(group[known], np.arange(1, count)))
@@ -106,7 +119,10 @@ def _measured_by_slot(measured: RoundTrips, slot: IntArray, count: int) -> Colum
 def _predicted_by_slot(
     study: Study, terminal: GroundStation, onwards: Sequence[GroundStation], advance: Advance
 ) -> Columns:
-    """Over the highest satellite, and over the quickest: no choice of Starlink's can beat that."""
+    """Predict each slot's RTT through the highest satellite and through the lowest-delay one.
+
+    The second is a lower bound for whichever satellite Starlink actually chose.
+    """
     beyond_km = sum(great_circle_km(a, b) for a, b in pairwise(onwards))
     to_pop_km = np.array([great_circle_km(gateway, onwards[0]) for gateway in study.sky.stations])
     fibre_ms = (to_pop_km + beyond_km) * FIBRE_INDEX / LIGHT_KM_MS
@@ -122,7 +138,10 @@ def _predicted_by_slot(
 
 
 def _parts(slots: Columns) -> dict[str, Any]:
-    """Means over slots, so that the parts add up."""
+    """Break the measured RTT down into space, fibre, unexplained and queueing delay.
+
+    Each component is a mean over slots, so that the components add up to the total.
+    """
     floor = slots["floor_ms"]
     predicted = slots["predicted_ms"]
     follows = np.diff(slots["after_s"]) <= STARLINK_SLOT_NS / SECOND
@@ -142,7 +161,10 @@ def _parts(slots: Columns) -> dict[str, Any]:
 
 
 def _by_phase(measured: RoundTrips, above_floor_ms: FloatArray) -> Columns:
-    """By the time since second 0, 15, 30 or 45 of the minute; empty for too few probes."""
+    """Tabulate median excess delay and loss by the offset from second 0, 15, 30 or 45 of a minute.
+
+    The table is empty if any bin has fewer than `PHASE_PROBES_MIN` probes.
+    """
     count = STARLINK_SLOT_NS // PHASE_NS
     phase = measured.sent_at % STARLINK_SLOT_NS // PHASE_NS
     if np.bincount(phase, minlength=count).min() < PHASE_PROBES_MIN:
@@ -155,7 +177,11 @@ def _by_phase(measured: RoundTrips, above_floor_ms: FloatArray) -> Columns:
 
 
 def _peak(phases: Columns, column: str, least: float) -> dict[str, float] | None:
-    """The highest bin, if it is `least` and six median deviations above the median of all."""
+    """Return the bin with the highest value in `column` if it is an outlier, else None.
+
+    An outlier exceeds the median of all bins by more than `least`, and by more than six median
+    absolute deviations.
+    """
     known = ~np.isnan(phases[column])
     if not known.any():
         return None

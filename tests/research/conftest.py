@@ -1,4 +1,4 @@
-"""Small skies for studies, and meshsim called within this process."""
+"""Fixtures for the research tests: small constellations, and an in-process meshsim runner."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from sim.report.paper_figures import PaperFigure
 from sim.research.study import Study, open_study
 
 IRIDIUM = ("--constellation", "iridium", "--link", "min_elevation_deg=8.2")
+"""Command-line options that select Iridium, a constellation small enough for fast tests."""
+
 CITIES = ("London", "Sydney", "Tokyo", "New York", "Lagos", "Lima")
+"""Cities that have a ground station in the `iridium` and `kuiper` fixtures."""
 
 
 @pytest.fixture(scope="session")
@@ -31,9 +34,11 @@ def kuiper() -> Study:
 
 @pytest.fixture
 def meshsim(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[..., Any]:
-    """Runs a command with --json in an empty folder: its answer, or its line of error.
+    """Provide a function that runs a meshsim command with --json in an empty folder.
 
-    Figures take most of a command's time, and have tests of their own: none is saved.
+    The function checks the exit code against `code`. It returns the decoded output on success, and
+    the last line of stderr otherwise. Figures are not saved, because they take most of a command's
+    time and have their own tests.
     """
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(PaperFigure, "save", lambda *arguments: None)

@@ -1,4 +1,4 @@
-"""Made files in the formats of LENS, RIPE Atlas and WetLinks, and what validation finds in one."""
+"""Tests of the LENS, RIPE Atlas and WetLinks readers and `meshsim validate`, on synthetic files."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from sim.research.measurements import read_measurements
 from tests.research.conftest import IRIDIUM
 
 AT = 1_767_268_800
+"""Unix time of the first probe in every sample file (2026-01-01T12:00:00Z)."""
 
 
 def irtt(second: int, rtt_ms: int | None) -> dict[str, Any]:
@@ -36,11 +37,15 @@ ATLAS = [
     atlas(0, {"rtt": 30, "ttl": 54}),
     atlas(1, {"x": "*"}),
 ]
+"""RIPE Atlas results for three probes, out of order, with one loss and one duplicate reply."""
+
 PING = f"""PING 100.64.0.1 (100.64.0.1) 56(84) bytes of data.
 [{AT}.030000] 64 bytes from 100.64.0.1: icmp_seq=65535 ttl=63 time=30.0 ms
 [{AT + 2}.040000] 64 bytes from 100.64.0.1: icmp_seq=1 ttl=63 time=40.0 ms
 [{AT + 2}.900000] 64 bytes from 100.64.0.1: icmp_seq=1 ttl=63 time=900 ms (DUP!)
 """
+"""Output of `ping -D` with a sequence number wraparound, one loss and one duplicate reply."""
+
 WETLINKS = """\
 site_name,timestamp_start,timestamp_end,target,ip_protocol,packet_loss,packets_send,ping_avg,\
 ping_worst,ping_best,ping_stddev
@@ -48,6 +53,8 @@ uos,2026-01-01 12:00:00,2026-01-01 12:00:25,192.0.2.1,ipv4,0.0,250,30,90,21.5,3
 uos,2026-01-01 12:00:01.000000,2026-01-01 12:00:26,192.0.2.1,ipv4,100.0,250,,,,
 uos,2026-01-01 12:00:02,2026-01-01 12:00:27,192.0.2.1,ipv4,0.0,250,40,90,22.5,3
 """
+"""A WetLinks ping table with three rows, of which the second has 100% loss."""
+
 FILES = {
     "irtt": json.dumps({"round_trips": [irtt(0, 30), irtt(1, None), irtt(2, 40)]}, indent=4),
     "ping": PING,
@@ -57,6 +64,7 @@ FILES = {
     "RIPE Atlas, a result a line": "\n".join(map(json.dumps, ATLAS)),
     "WetLinks": WETLINKS,
 }
+"""The same three probes (30 ms, lost, 40 ms) in each supported format."""
 
 
 def read(text: str, folder: Path, series: str | None = None) -> Any:
@@ -86,18 +94,18 @@ def test_what_differs_between_formats_is_kept(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("64 bytes from 192.0.2.1: icmp_seq=1 ttl=63 time=30 ms", "ping -D"),
         (FILES["irtt"][:-20], "truncated"),
         (WETLINKS.replace(",40,", ",slow,"), "line 4: ping_avg is 'slow'"),
         ("timestamp,rtt\n1.76727E+18,30\n", "all digits"),
-        ("", "known are"),
+        ("", "supported formats"),
         ("[]", "no round trip"),
     ],
 )
-def test_a_wrong_file_is_refused_with_its_cause(text: str, said: str, tmp_path: Path) -> None:
-    with pytest.raises(InputError, match=said):
+def test_a_wrong_file_is_refused_with_its_cause(text: str, expected: str, tmp_path: Path) -> None:
+    with pytest.raises(InputError, match=expected):
         read(text, tmp_path)
 
 
@@ -117,5 +125,5 @@ def test_validation_finds_what_was_added_to_the_prediction(meshsim: Callable[...
     found = meshsim("validate", "made.csv", *places)
     parts = [found[name] for name in ("unexplained_ms", "waiting_ms", "correlation", "loss")]
     assert parts == pytest.approx([12, 4, 1, 1 / 60], abs=1e-3)
-    said = "at second 12.25 round trips are 40.0 ms longer, and at second 12 100% are lost."
-    assert f"Scheduling in 15 s slots: {said}" in found["lacks"]
+    expected = "at second 12.25 round trips are 40.0 ms longer, and at second 12 100% are lost."
+    assert f"Scheduling in 15 s slots: {expected}" in found["lacks"]

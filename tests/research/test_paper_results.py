@@ -1,4 +1,4 @@
-"""Frames and figures of runs, Hypatia's paper, and the bench of other simulators."""
+"""Tests of result frames and figures, the reproduction of Hypatia's paper, and `meshsim field`."""
 
 from __future__ import annotations
 
@@ -36,6 +36,7 @@ cables = [{between = ["NA", "-b"], light = "5ms"}]
 duration = "10s"
 packets = [{count = 20, pairs = [["NA", "-b"]]}]
 """
+"""A two-node scenario whose node names could be misread in a CSV file, as NaN or a formula."""
 
 
 def painted(figure: PaperFigure) -> Any:
@@ -80,7 +81,8 @@ def test_figures_are_a_column_wide_with_truetype_inside(tmp_path: Path) -> None:
     runs = {"Zürich $1 & <b>": [np.arange(9.0)]}
     figure = PaperFigure(lambda axes: draw_distributions(axes, runs, "x"))
     figure.save(tmp_path / "a.pdf", tmp_path / "a.svg")
-    pdf, svg = (tmp_path / "a.pdf").read_bytes(), (tmp_path / "a.svg").read_text()
+    pdf = (tmp_path / "a.pdf").read_bytes()
+    svg = (tmp_path / "a.svg").read_text()
     assert b"/FontFile2" in pdf and b"/Type3" not in pdf and b"CreationDate" not in pdf
     assert b"/MediaBox [ 0 0 239.76 " in pdf and 'width="239.76pt"' in svg
     font = TTFont(io.BytesIO(base64.b64decode(re.findall(r"font/ttf;base64,([^)]+)", svg)[0])))
@@ -101,11 +103,11 @@ def test_a_start_up_outlier_is_named_and_does_not_flatten_the_curve() -> None:
     axes = painted(PaperFigure(lambda axes: draw_distributions(axes, {"": [values]}, "x")))
     assert axes.get_xlim()[1] < 83
     assert axes.get_title("right") == "1% beyond the axis, up to 21,755"
-    assert axis_limit(np.append(values, [21_755] * 20)) == 21_755  # so many are no outliers
+    assert axis_limit(np.append(values, [21_755] * 20)) == 21_755  # too frequent to be outliers
 
 
 def test_all_pairs_have_the_paths_that_hypatia_published_for_manila_and_dalian() -> None:
-    """Its paths change at 18.0, 27.6, 74.3, 125.9 and 128.7 s, and have 3 to 6 hops."""
+    """Hypatia's paths change at 18.0, 27.6, 74.3, 125.9 and 128.7 s, and have 3 to 6 hops."""
     study = open_study(OfflineSource("hypatia:kuiper_630"), duration="200s")
     pair = list(zip(*np.triu_indices(100, 1), strict=True)).index((17, 85))
     first = pair_paths(study.graph, study.start)
@@ -136,8 +138,8 @@ def test_the_field_has_meshd_and_names_who_is_missing_or_fails(meshsim: Callable
         Path(name).write_text(f"#!/bin/sh\n{script}\n")
         Path(name).chmod(0o755)
     pythons = ("hypatia=./absent", "leopath=./absent", "dsns=./broken")
-    said = meshsim("field", "--instants", "1", *(f"--python={each}" for each in pythons), code=1)
-    assert said == "meshsim: no answer from dsns"
+    message = meshsim("field", "--instants", "1", *(f"--python={each}" for each in pythons), code=1)
+    assert message == "meshsim: no answer from dsns"
     table = results.load("runs/field").simulators
     assert (table.simulator.tolist(), table.same_share.tolist()) == (["meshd"], [1])
     summary = Path("runs/field/study.json").read_text()

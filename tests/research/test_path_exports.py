@@ -1,4 +1,4 @@
-"""The trace of a path: against Hypatia's round trips, in each export, and read back."""
+"""Tests of path traces: agreement with Hypatia's RTTs, the emulator exports, and readback."""
 
 from __future__ import annotations
 
@@ -23,11 +23,12 @@ from tests.patience import HUNG_S
 from tests.research.conftest import IRIDIUM
 
 STEP = 100 * MILLISECOND
+"""Time step of the traces in these tests, which is also the step that Hypatia uses."""
 
 
 @pytest.fixture(scope="module")
 def rio() -> Study:
-    """Hypatia's pair that has no path from 155.4 to 165.1 s."""
+    """Open a study of Rio to St Petersburg, which has no path from 155.4 to 165.1 s in Hypatia."""
     return open_study(OfflineSource("hypatia:kuiper_630"), ("Rio", "St Petersburg"), None, "200s")
 
 
@@ -40,15 +41,16 @@ def test_a_trace_has_the_round_trips_and_the_outage_of_hypatias_pair(rio: Study)
     assert trace.loss[0] == pytest.approx(0.01)
 
 
-def test_each_turn_of_an_end_loses_its_time(iridium: Study) -> None:
-    """London turns at 491.984 s and Sydney at 514.311 s."""
+def test_each_handover_of_an_endpoint_loses_the_switch_time(iridium: Study) -> None:
+    """London changes satellite at 491.984 s, and Sydney at 514.311 s."""
     trace, _ = trace_path(iridium, PathModel(switch_ns=50 * MILLISECOND), STEP)
     assert np.flatnonzero(trace.loss).tolist() == [4_919, 4_920, 5_143]
     assert trace.loss[[4_919, 4_920, 5_143]] == pytest.approx([0.16, 0.34, 0.5])
 
 
 def test_mahimahi_gets_1504_bytes_a_line_and_none_in_an_outage() -> None:
-    rates, loss = np.array([12.032, 24.064, 9.0, 1.2032]), np.array([0, 0, 1, 0.06])
+    rates = np.array([12.032, 24.064, 9.0, 1.2032])
+    loss = np.array([0, 0, 1, 0.06])
     trace = PathTrace(STEP, np.array([10.0, 20, 20, 30]), rates, loss)
     findings = export_trace(trace, 0, ["mahimahi"], 50)
     stamps = np.array(findings.files["mahimahi.trace"].split(), dtype=int)
@@ -87,7 +89,7 @@ def test_pings_of_another_path_fail_the_readback(meshsim: Callable[..., Any]) ->
 def test_the_script_joins_two_namespaces_and_gives_netem_each_step(
     meshsim: Callable[..., Any], tmp_path: Path
 ) -> None:
-    """Not every kernel has netem: a program in the place of tc notes what it is told."""
+    """A fake `tc` records the commands that it receives, because not every kernel has netem."""
     programs = all(map(shutil.which, ("ip", "unshare", "nsenter")))
     if not programs or subprocess.run(["unshare", "--net", "--map-root-user", "true"]).returncode:
         pytest.skip("needs iproute2, util-linux and namespaces")
@@ -98,7 +100,7 @@ def test_the_script_joins_two_namespaces_and_gives_netem_each_step(
     near = f"{wait}; ip -br address; exit 7"
     command = ["p/netem.sh", "--far", "ip -br address >far; sleep 999", "sh", "-c", near]
     environment = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
-    # The pipes close only when no process is left.
+    # The pipes stay open while any child lives, so returning proves that the script killed all.
     run = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=HUNG_S)
     assert run.returncode == 7 and "10.77.0.1/24" in run.stdout
     assert "10.77.0.2/24" in Path("far").read_text()

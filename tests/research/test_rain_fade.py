@@ -1,4 +1,4 @@
-"""Rain fade against itur 0.4.0, another implementation of the same recommendations."""
+"""Tests of the rain model, with reference values from the independent package itur 0.4.0."""
 
 from __future__ import annotations
 
@@ -20,7 +20,11 @@ ITUR = (
     (-33.9, 0.1, 3.417680, 40, 3, 45, 0.5, 42, 45.17626),
     (9.05, 2.54, 4.783907, 55, 10, 45, 5, 42.9, 4.93136),
 )
-"""Latitude, km of station and of rain, GHz, elevation, tilt, percent, mm/h; and itur's dB."""
+"""Reference cases, each with the attenuation in dB that itur computes as its last value.
+
+The inputs are latitude, station altitude in km, rain height in km, frequency in GHz, elevation,
+polarisation tilt, percentage of a year, and rain rate in mm/h.
+"""
 
 
 @pytest.mark.parametrize("case", ITUR)
@@ -38,18 +42,21 @@ def test_nothing_fades_without_rain_or_above_it() -> None:
 
 
 def test_a_link_keeps_shannons_share_until_it_is_lost() -> None:
-    rain = Rain(snr_db=10 * np.log10(15), snr_min_db=-1)  # 4 bits for each hertz
+    rain = Rain(snr_db=10 * np.log10(15), snr_min_db=-1)  # a capacity of 4 bit/s per Hz
     fades = 10 * np.log10([1, 5, 15, 30])
     assert rain.rate_share(fades) == pytest.approx([1, 2 / 4, 1 / 4, 0])
 
 
 def test_rain_at_one_station_takes_from_its_links_by_elevation(kuiper: Study) -> None:
-    rain, london = parse_rain(["london=20"]), kuiper.site_of("London")
+    rain = parse_rain(["london=20"])
+    london = kuiper.site_of("London")
     assert rain is not None
-    dry, wet = network_at(kuiper, kuiper.start), network_at(kuiper, kuiper.start, rain)
+    dry = network_at(kuiper, kuiper.start)
+    wet = network_at(kuiper, kuiper.start, rain)
     arcs = np.flatnonzero(dry.tail == london)
     assert (wet.capacity_bps < dry.capacity_bps).sum() == 2 * arcs.size > 0
-    positions, at = kuiper.sky.states(kuiper.start)[0], np.array([kuiper.start])
+    positions = kuiper.sky.states(kuiper.start)[0]
+    at = np.array([kuiper.start])
     lines = positions[dry.head[arcs]] - positions[london]
     sin = lines @ kuiper.sky.zeniths(at)[0, 0] / np.linalg.norm(lines, axis=1)
     link = SlantPath(find_city("London").latitude_deg, 0.0, np.degrees(np.arcsin(sin)))
@@ -64,14 +71,14 @@ def test_settings_are_read() -> None:
 
 
 @pytest.mark.parametrize(
-    ("texts", "said"),
+    ("texts", "expected"),
     [
-        (["wet"], "no number"),
+        (["wet"], "not a number"),
         (["42", "percent=50"], "more than 5"),
         (["percent=1"], "give the rain rate"),
         (["42", "frequency=20"], "frequency_ghz"),
     ],
 )
-def test_wrong_settings_are_named(texts: list[str], said: str) -> None:
-    with pytest.raises(InputError, match=said):
+def test_wrong_settings_are_named(texts: list[str], expected: str) -> None:
+    with pytest.raises(InputError, match=expected):
         parse_rain(texts).rates_at([find_city("Lima")])

@@ -1,4 +1,6 @@
-"""Terminals against brute force, networkx and the contact plan; tracks as people have them."""
+"""Tests of user terminals against brute force, networkx and the contact plan, and of
+track files.
+"""
 
 from __future__ import annotations
 
@@ -39,7 +41,7 @@ def test_each_takes_the_highest_of_all_that_last_the_slot(kuiper: Study) -> None
     assert (expected == NONE).any() and (expected != now.argmax(axis=1))[expected != NONE].any()
 
 
-def test_the_way_to_the_quickest_gateway_is_that_of_networkx(iridium: Study) -> None:
+def test_the_path_to_the_quickest_gateway_is_that_of_networkx(iridium: Study) -> None:
     fleet = fleet_of([], 40, 0, iridium.start, seed=1)
     state = next(slots_of(iridium, fleet, AccessModel(POLICIES["random"])))
     graph = iridium.plan.snapshot(iridium.start)
@@ -69,7 +71,7 @@ def test_remaining_time_is_that_of_the_contact_plan(iridium: Study) -> None:
     assert remaining[satellite] == pytest.approx((contact.finish - iridium.start) / SECOND, abs=4)
 
 
-def test_a_handover_loses_what_is_under_way_and_the_time_without_a_satellite(kuiper: Study) -> None:
+def test_a_handover_loses_what_is_in_flight_and_the_time_without_a_satellite(kuiper: Study) -> None:
     dark = []
 
     def score(view: TerminalView) -> np.ndarray:
@@ -84,7 +86,8 @@ def test_a_handover_loses_what_is_under_way_and_the_time_without_a_satellite(kui
     handovers = next(slots).handovers
     assert (second.satellite[0], second.handovers.terminal.size) == (NONE, 0)
     assert (handovers.before[0], handovers.gap_ms[0]) == (first.satellite[0], 15_030)
-    old_ms, new_ms = handovers.rtt_before_ms[0] / 2, handovers.rtt_after_ms[0] / 2
+    old_ms = handovers.rtt_before_ms[0] / 2
+    new_ms = handovers.rtt_after_ms[0] / 2
     assert handovers.lost_ms[0] == pytest.approx(15_030 + old_ms - new_ms)
     assert 0 < abs(2 * old_ms - first.rtt_ms[0]) < 2 * 12 * 7.6 / LIGHT_KM_MS
 
@@ -105,7 +108,8 @@ def test_policies_that_keep_a_satellite_hand_over_less(kuiper: Study) -> None:
 
 def test_loads_add_up_and_rain_takes_more_of_a_beam(kuiper: Study) -> None:
     tracks = [resting_at(GroundStation(f"t{n}", 6.5, 3.4 + n // 3)) for n in range(4)]
-    fleet, usage = fleet_of(tracks, 0, 0, kuiper.start, 1), Usage(1e8, 1e9)
+    fleet = fleet_of(tracks, 0, 0, kuiper.start, 1)
+    usage = Usage(1e8, 1e9)
     dry, wet = (
         study_terminals(kuiper, fleet, AccessModel(POLICIES["highest"], rain=rain), usage, 4)
         for rain in (None, Rain(5))
@@ -119,7 +123,8 @@ def test_loads_add_up_and_rain_takes_more_of_a_beam(kuiper: Study) -> None:
 
 
 def test_quantiles_of_a_histogram_are_numpys() -> None:
-    values, histogram = np.random.default_rng(1).lognormal(0, 5, 10_000), Histogram()
+    values = np.random.default_rng(1).lognormal(0, 5, 10_000)
+    histogram = Histogram()
     for part in np.split(values, 4):
         histogram.add(part)
     exact = np.quantile(values, (0, 0.5, 0.99, 1), method="inverted_cdf")
@@ -127,7 +132,8 @@ def test_quantiles_of_a_histogram_are_numpys() -> None:
 
 
 def test_a_flight_goes_along_the_great_circle_and_rests_at_its_end() -> None:
-    tokyo, lima = find_city("Tokyo"), find_city("Lima")
+    tokyo = find_city("Tokyo")
+    lima = find_city("Lima")
     fleet = fleet_of([track_through([tokyo, lima], FLIGHT, 0)], 0, 0, 0, 1)
     there = GroundStation("", *geodetic(fleet.at(8 * HOUR).position_km[0]))
     assert great_circle_km(tokyo, there) == pytest.approx(7_200)
@@ -140,6 +146,7 @@ GPX = """<?xml version="1.0"?><gpx xmlns="http://www.topografix.com/GPX/1/1"><tr
 <trkpt lat="0" lon="179"><ele>0</ele><time>2026-01-01T12:00:00Z</time></trkpt></trkseg><trkseg>
 <trkpt lat="0" lon="-179"><ele>3048</ele><time>2026-01-01T14:00:00+01:00</time></trkpt>
 </trkseg></trk></gpx>"""
+"""A one-hour track that crosses the date line on the equator and climbs to 3,048 m."""
 
 
 @pytest.mark.parametrize(
@@ -157,19 +164,19 @@ def test_a_track_crosses_the_date_line_the_short_way(text: str, tmp_path: Path) 
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         (GPX.replace("<time>2026-01-01T12:00:00Z</time>", ""), "point 1: it has no time"),
         (GPX[:-9], "not GPX"),
-        ("time,lat,lon\n1767268800,95,0\n", "line 2: '95' and '0' are no latitude"),
-        ("time;lat;lon;alt\n1767268800;5,5;0;11.000\n", "may part thousands"),
+        ("time,lat,lon\n1767268800,95,0\n", "line 2: '95' and '0' are not a latitude"),
+        ("time;lat;lon;alt\n1767268800;5,5;0;11.000\n", "omit thousands separators"),
         ("time,lat,lon\n01/02/2026,5,0\n", "line 2: not a time"),
-        ("lat,lon\n5,0\n", "they are time, latitude"),
+        ("lat,lon\n5,0\n", "expected columns: time, latitude"),
     ],
 )
-def test_a_wrong_track_is_refused_with_its_cause(text: str, said: str, tmp_path: Path) -> None:
+def test_a_wrong_track_is_refused_with_its_cause(text: str, expected: str, tmp_path: Path) -> None:
     (tmp_path / "ship.x").write_text(text)
-    with pytest.raises(InputError, match=said):
+    with pytest.raises(InputError, match=expected):
         read_track(tmp_path / "ship.x")
 
 

@@ -1,4 +1,4 @@
-"""Demand, paths and flows, against networkx, textbook cases and what defines max-min fairness."""
+"""Tests of demand, paths and flows against networkx, textbook cases and max-min fairness."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.research.conftest import CITIES, IRIDIUM
 
 
 def network_of(graph: nx.Graph, stations: int = 0) -> Network:
-    """The last sites are stations."""
+    """Convert a networkx graph to a `Network` whose last `stations` sites are ground stations."""
     arcs = sorted(graph.to_directed().edges(data=True))
     tail, head = np.array([arc[:2] for arc in arcs]).T
     delay, capacity = (np.array([arc[2][key] for arc in arcs]) for key in ("delay", "capacity"))
@@ -34,8 +34,10 @@ def network_of(graph: nx.Graph, stations: int = 0) -> Network:
     )
 
 
-def drawn(seed: int) -> tuple[nx.Graph, np.ndarray, np.ndarray, np.ndarray]:
-    generator, graph = np.random.default_rng(seed), nx.random_regular_graph(4, 16, seed)
+def random_problem(seed: int) -> tuple[nx.Graph, np.ndarray, np.ndarray, np.ndarray]:
+    """Generate a 4-regular graph of 16 sites, and the sources, targets and demands of 30 pairs."""
+    generator = np.random.default_rng(seed)
+    graph = nx.random_regular_graph(4, 16, seed)
     for _, _, link in graph.edges(data=True):
         link.update(delay=int(generator.integers(1e6, 1e7)), capacity=int(generator.integers(1, 9)))
     sources, targets = np.array([generator.choice(16, 2, replace=False) for _ in range(30)]).T
@@ -43,10 +45,11 @@ def drawn(seed: int) -> tuple[nx.Graph, np.ndarray, np.ndarray, np.ndarray]:
 
 
 def test_on_a_line_fairness_costs_the_sum_a_quarter() -> None:
-    """One long flow and two short ones over two links: Bertsekas and Gallager, 6.5.2."""
+    """One long flow and two short flows share two links, as in Bertsekas and Gallager, 6.5.2."""
     line = nx.path_graph(3)
     nx.set_edge_attributes(line, {link: {"delay": 1000, "capacity": 1} for link in line.edges})
-    network, demand = network_of(line), np.full(3, 9.0)
+    network = network_of(line)
+    demand = np.full(3, 9.0)
     paths = candidate_paths(network, np.array([0, 0, 1]), np.array([2, 1, 2]), 1)
     assert max_min_fair(network, paths, demand).tolist() == [0.5, 0.5, 0.5]
     assert optimum_over_paths(network, paths, demand) == pytest.approx([0, 1, 1], abs=1e-6)
@@ -54,7 +57,7 @@ def test_on_a_line_fairness_costs_the_sum_a_quarter() -> None:
 
 @pytest.mark.parametrize("seed", range(8))
 def test_every_path_has_a_full_link_or_demand_on_which_none_gets_more(seed: int) -> None:
-    graph, sources, targets, demand = drawn(seed)
+    graph, sources, targets, demand = random_problem(seed)
     network = network_of(graph)
     paths = candidate_paths(network, sources, targets, 1 + seed % 3)
     rate = max_min_fair(network, paths, demand)
@@ -71,17 +74,17 @@ def test_every_path_has_a_full_link_or_demand_on_which_none_gets_more(seed: int)
 
 @pytest.mark.parametrize("seed", range(4))
 def test_the_optimum_of_one_pair_is_the_maximum_flow_of_networkx(seed: int) -> None:
-    graph = drawn(seed)[0]
+    graph = random_problem(seed)[0]
     best = optimum_over_links(
         network_of(graph, 3), np.array([14]), np.array([15]), np.array([99.0])
     )
-    graph.remove_node(13)  # a station relays nothing
+    graph.remove_node(13)  # ground stations do not forward traffic
     assert best == pytest.approx([nx.maximum_flow_value(graph, 14, 15)])
 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_each_path_is_networkxs_shortest_without_the_links_before(seed: int) -> None:
-    graph = drawn(seed)[0]
+    graph = random_problem(seed)[0]
     network = network_of(graph)
     paths = candidate_paths(network, np.array([9, 2]), np.array([3, 7]), 9)
     for pair, ends in enumerate([(9, 3), (2, 7)]):
@@ -95,11 +98,13 @@ def test_each_path_is_networkxs_shortest_without_the_links_before(seed: int) -> 
 
 @pytest.mark.parametrize("seed", range(4))
 def test_an_even_demand_has_the_same_optimum_by_half_the_program(seed: int) -> None:
-    graph, *pairs = drawn(seed)
+    graph, *pairs = random_problem(seed)
     rows = [(f"n{a}", f"n{b}", round(rate) + 1.0) for a, b, rate in zip(*pairs, strict=True)]
     assert demand_of(rows).mirror() is None
-    demand, network = demand_of([*rows, *((b, a, rate) for a, b, rate in rows)]), network_of(graph)
-    paths, mirror = candidate_paths(network, demand.source, demand.target, 3), demand.mirror()
+    demand = demand_of([*rows, *((b, a, rate) for a, b, rate in rows)])
+    network = network_of(graph)
+    paths = candidate_paths(network, demand.source, demand.target, 3)
+    mirror = demand.mirror()
     whole, half = (optimum_by_pair(network, paths, demand.rate_bps, m) for m in (None, mirror))
     assert mirror is not None and half.sum() == pytest.approx(whole.sum())
 
@@ -139,7 +144,7 @@ def test_a_table_of_pairs_or_a_matrix_is_read(text: str, tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize(
-    ("text", "said"),
+    ("text", "expected"),
     [
         ("source,target,rate\na,b,1\n", "source, target and gbps"),
         ("source,target,gbps\na,b,1\na,c,much\n", "d.csv: line 3: the rate is 'much'"),
@@ -148,9 +153,9 @@ def test_a_table_of_pairs_or_a_matrix_is_read(text: str, tmp_path: Path) -> None
         ("source,target,gbps\n", "0 pairs"),
     ],
 )
-def test_a_wrong_table_is_refused_with_its_cause(text: str, said: str, tmp_path: Path) -> None:
+def test_a_wrong_table_is_refused_with_its_cause(text: str, expected: str, tmp_path: Path) -> None:
     (tmp_path / "d.csv").write_text(text)
-    with pytest.raises(InputError, match=said):
+    with pytest.raises(InputError, match=expected):
         read_demand(tmp_path / "d.csv")
 
 
@@ -184,7 +189,7 @@ def test_the_command_in_a_folder_repeats_its_study(meshsim: Callable[..., Any]) 
 
 
 @pytest.mark.parametrize(
-    ("words", "said"),
+    ("words", "expected"),
     [
         (["--demand", "mine.py:broken"], "mine.py:2: ZeroDivisionError"),
         (["--demand", "mine.py:brokn"], "broken"),
@@ -198,10 +203,10 @@ def test_the_command_in_a_folder_repeats_its_study(meshsim: Callable[..., Any]) 
     ],
 )
 def test_the_command_says_what_is_wrong(
-    words: list[str], said: str, meshsim: Callable[..., Any]
+    words: list[str], expected: str, meshsim: Callable[..., Any]
 ) -> None:
     Path("mine.py").write_text("def broken(cities, at):\n    return 1 / 0\n")
-    assert said in meshsim("traffic", *IRIDIUM, *words, code=2)
+    assert expected in meshsim("traffic", *IRIDIUM, *words, code=2)
 
 
 def test_flows_and_traces_follow_the_users_routing_rule(

@@ -1,4 +1,4 @@
-"""The benchmark is deterministic, its links have queues, and the oracle is hard to beat."""
+"""Tests that the placement benchmark is deterministic, queues on links, and has a strong oracle."""
 
 from __future__ import annotations
 
@@ -19,9 +19,10 @@ from sim.benchmarks.workloads import PlacementWorkload
 from sim.cli import app
 
 SMALL = PlacementWorkload("small", load=0.1, work_s=1.0)
+"""A light workload with short shards, which is quick to simulate."""
 
 
-def test_daemons_machines_come_near_the_oracle_and_say_the_same_twice() -> None:
+def test_meshd_comes_near_the_oracle_and_is_deterministic() -> None:
     best, ours, again = (
         PlacementRun(SMALL, 3, policy).run() for policy in (Oracle, MeshdPolicy, MeshdPolicy)
     )
@@ -30,7 +31,7 @@ def test_daemons_machines_come_near_the_oracle_and_say_the_same_twice() -> None:
     assert best.mean_s < ours.mean_s < 1.5 * best.mean_s < blind.mean_s
 
 
-def test_ways_are_the_shortest_and_links_carry_one_thing_after_the_other() -> None:
+def test_paths_are_shortest_and_links_send_one_file_at_a_time() -> None:
     mesh = snapshot_of(3)
     graph = networkx.Graph()
     for (a, b), (_, light_ns) in mesh.light.items():
@@ -38,7 +39,9 @@ def test_ways_are_the_shortest_and_links_carry_one_thing_after_the_other() -> No
     assert {degree for _, degree in graph.degree} == {4}
     lengths = networkx.single_source_dijkstra_path_length(graph, 7, weight="light_ns")
     assert [lengths[node] for node in range(SATELLITES)] == mesh.delays[7]
-    run, far, arrivals = PlacementRun(SMALL, 3, Oracle), 300, list[int]()
+    run = PlacementRun(SMALL, 3, Oracle)
+    far = 300
+    arrivals = list[int]()
     takes_ns = 10**8 * 8 * SECOND // RATE_BPS
     for _ in range(3):
         run.transfer(mesh.links_between(7, far), 10**8, 0, arrivals.append)
@@ -47,13 +50,14 @@ def test_ways_are_the_shortest_and_links_carry_one_thing_after_the_other() -> No
     assert arrivals == [mesh.delays[7][far] + n * takes_ns for n in (1, 2, 3)]
 
 
-def test_what_comes_from_afar_keeps_no_link_busy_before_it_is_there() -> None:
-    run, arrivals = PlacementRun(SMALL, 3, Oracle), list[int]()
-    way = run.mesh.links_between(7, 300)
-    run.transfer(way, 10**8, 0, arrivals.append)
-    run.transfer(way[-1:], 10**6, 0, arrivals.append)
+def test_a_transfer_does_not_occupy_a_link_before_it_reaches_it() -> None:
+    run = PlacementRun(SMALL, 3, Oracle)
+    arrivals = list[int]()
+    path = run.mesh.links_between(7, 300)
+    run.transfer(path, 10**8, 0, arrivals.append)
+    run.transfer(path[-1:], 10**6, 0, arrivals.append)
     run.step_while(lambda: not arrivals)
-    assert arrivals == [way[-1][1] + sending_ns(10**6)]
+    assert arrivals == [path[-1][1] + sending_ns(10**6)]
 
 
 @pytest.mark.long
@@ -70,22 +74,24 @@ def test_a_third_of_all_satellites_are_in_the_dark_and_work_from_batteries() -> 
 
 
 class AtHome(BeaconPolicy):
-    """Everything is done where it comes in, again and again."""
+    """A policy that always places a shard at its submitter, even after it was returned
+    from there.
+    """
 
     asked = 0
 
     def choose(self, home: int, waits: np.ndarray, busy: np.ndarray) -> int:
         self.asked += 1
-        assert self.asked < 10_000, "it is at one instant for ever"
+        assert self.asked < 10_000, "simulated time is not advancing"
         return home
 
 
-def test_what_a_dark_satellite_hands_back_for_ever_is_done_by_day() -> None:
+def test_a_shard_returned_repeatedly_in_eclipse_finishes_in_sunlight() -> None:
     dark = replace(SMALL, load=0.05, work_s=4.0, crafts=True, night=True)
     assert PlacementRun(dark, 3, AtHome).run().mean_s > dark.work_s
 
 
-def test_figures_are_held_against_the_oracle_of_the_same_seed() -> None:
+def test_scores_are_compared_with_the_oracle_of_the_same_seed() -> None:
     trials = [
         PolicyRun("80%", policy, seed, PolicyScore(mean_s * seed, mean_s * seed, 0.01, 3.0))
         for policy, mean_s in (("oracle", 1.0), (OURS, 1.1))
@@ -96,6 +102,6 @@ def test_figures_are_held_against_the_oracle_of_the_same_seed() -> None:
     assert round(ours.over_oracle.median or 0, 6) == 10.0
 
 
-def test_a_world_that_is_none_is_refused_with_those_that_are() -> None:
+def test_an_unknown_workload_is_refused_with_the_valid_names() -> None:
     ran = CliRunner().invoke(app, ["judge", "--worlds", "flat"])
     assert ran.exit_code == 2 and "severe hot spot" in ran.output

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Runs a command, or a shell, behind the link of mahimahi.trace: mahimahi.sh [COMMAND...]
-# The far end is this computer, at $MAHIMAHI_BASE.
+# Runs a command, or a shell, behind an emulated link that replays mahimahi.trace.
+# Usage: mahimahi.sh [COMMAND...]. The far end of the link is this computer, at $MAHIMAHI_BASE.
 trace=$(dirname "$0")/mahimahi.trace
 echo '@LOST@' >&2
 exec mm-delay @DELAY_MS@ mm-loss uplink @LOSS@ mm-loss downlink @LOSS@ \

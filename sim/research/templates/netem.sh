@@ -1,22 +1,22 @@
 #!/usr/bin/env bash
-# Replays trace.csv between two network namespaces of its own, through tc netem.
+# Replays trace.csv with tc netem on a link between two new network namespaces.
 #
 #   netem.sh [--far 'COMMAND'] COMMAND [ARGUMENT...]
 #
-# COMMAND runs at the near end, 10.77.0.1, and that of --far at the far end, 10.77.0.2.
-# The trace begins when COMMAND does, and begins again at its end. The exit code is COMMAND's.
-# Needs Linux with sch_netem, bash 5, iproute2 and util-linux; root only where the system
-# allows no user namespaces. The network of this computer is not touched.
+# COMMAND runs at the near end (10.77.0.1), and the --far command at the far end (10.77.0.2).
+# The trace starts with COMMAND and plays in a loop. The script exits with COMMAND's exit code.
+# Requires Linux with sch_netem, bash 5, iproute2 and util-linux. Root is needed only if user
+# namespaces are disabled. The host's network configuration is not changed.
 set -euo pipefail
 PATH=$PATH:/usr/sbin:/sbin
 trace=$(dirname "$0")/trace.csv
-limit=@LIMIT@ # packets under way and in the queue
+limit=@LIMIT@ # packets in flight plus packets in the queue
 
 fail() { echo "netem.sh: $*" >&2; exit 2; }
 
 if [ "${1:-}" != --inside ]; then
   case ${1:---help} in -h | --help) sed -n '2,9s/^# \{0,1\}//p' "$0"; exit 0 ;; esac
-  [ "$(uname)" = Linux ] || fail 'netem is a part of Linux: use a virtual machine, or sky-path.cc'
+  [ "$(uname)" = Linux ] || fail 'netem requires Linux: use a virtual machine, or sky-path.cc'
   [ -n "${EPOCHREALTIME:-}" ] || fail 'bash 5 or later is needed'
   [ -r "$trace" ] || fail "cannot read $trace"
   for program in ip tc unshare nsenter; do
@@ -24,16 +24,16 @@ if [ "${1:-}" != --inside ]; then
   done
   own=(--net)
   unshare "${own[@]}" true 2>/dev/null || own+=(--user --map-root-user)
-  unshare "${own[@]}" true 2>/dev/null || fail 'this system gives users no namespaces: use sudo'
+  unshare "${own[@]}" true 2>/dev/null || fail 'cannot create a network namespace: use sudo'
   exec unshare "${own[@]}" bash "$0" --inside "$@"
 fi
 
 shift
 server=
 if [ "${1:-}" = --far ]; then server=${2:-}; shift 2 || true; fi
-[ $# -gt 0 ] || fail 'name the command of the near end'
+[ $# -gt 0 ] || fail 'give the command to run at the near end'
 
-set -m # each job is a group of processes, which ends as one
+set -m # give each job its own process group, so that the trap can kill all of it
 trap 'for job in $(jobs -p); do kill -- -"$job" 2>/dev/null || true; done' EXIT
 unshare --net sleep infinity &
 holder=$!
@@ -54,7 +54,7 @@ for side in near:1:2 far:2:1; do
   IFS=: read -r end own other <<<"$side"
   $end ip address add "10.77.0.$own/24" dev sky
   $end ip link set lo up
-  $end ip link set sky gso_max_segs 1 up # or netem delays and loses up to 64 kB as one packet
+  $end ip link set sky gso_max_segs 1 up # with GSO, netem would treat up to 64 kB as one packet
   $end ip neighbour add "10.77.0.$other" lladdr "02:00:00:00:00:0$other" dev sky
   $end tc qdisc add dev sky root netem $first ||
     fail 'this kernel has no netem: try sudo modprobe sch_netem'
@@ -78,7 +78,7 @@ replay() {
 
 if [ -n "$server" ]; then
   far bash -c "$server" </dev/null &
-  sleep 1 # until it listens
+  sleep 1 # give the server time to start listening
 fi
 replay &
 set +m

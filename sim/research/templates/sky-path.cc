@@ -1,8 +1,8 @@
-// Two nodes of ns-3 on a link whose delay, rate and loss follow a path over satellites.
+// Two ns-3 nodes on a link whose delay, rate and loss replay the trace of a satellite path.
 //
-// Copy this file into scratch/ of ns-3, then:
-//   ./ns3 run sky-path                    round trips, as `ping -D` prints them
-//   ./ns3 run "sky-path --tcp=TcpCubic"   also one bulk transfer, and its goodput each second
+// Copy this file into ns-3's scratch/ directory, then run:
+//   ./ns3 run sky-path                    prints round-trip times in the format of `ping -D`
+//   ./ns3 run "sky-path --tcp=TcpCubic"   adds a bulk transfer and prints its goodput each second
 //
 // Install your own applications on nodes.Get(0) and nodes.Get(1) in main().
 
@@ -28,7 +28,7 @@ struct Step
     double loss;
 };
 
-const double START_S = @START_S@; // since 1970
+const double START_S = @START_S@; // Unix time
 const int64_t STEP_MS = @STEP_MS@;
 const Step STEPS[] = {
 @STEPS@
@@ -113,7 +113,7 @@ main(int argc, char* argv[])
 
     InternetStackHelper().Install(nodes);
     const Ipv4Address far = Ipv4AddressHelper("10.77.0.0", "255.255.255.0").Assign(devices).GetAddress(1);
-    TrafficControlHelper().Uninstall(devices); // the queue of the device is the only one
+    TrafficControlHelper().Uninstall(devices); // leave only the device's own queue
 
     UdpEchoServerHelper(ECHO_PORT).Install(nodes.Get(1));
     Ptr<Socket> asking = Socket::CreateSocket(nodes.Get(0), UdpSocketFactory::GetTypeId());
