@@ -1,7 +1,7 @@
-"""The configuration of a daemon.
+"""The settings of a daemon, and how they are loaded.
 
-A flag of `meshd up` comes before a variable MESHD_*, that before a key of `config.toml` in the
-home, and that before the default.
+The sources, in order of precedence, are the flags of `meshd up`, the `MESHD_*` environment
+variables, `config.toml` in the daemon's home, and the defaults.
 """
 
 from __future__ import annotations
@@ -24,8 +24,14 @@ from protocols.errors import InputError
 from protocols.jobspec import Accelerator
 
 HOME_VARIABLE = "MESHD_HOME"
+"""Environment variable that selects the daemon's home folder."""
+
 PREFIX = "MESHD_"
+"""Prefix of the environment variables that override settings, as in `MESHD_SLOTS`."""
+
 FILE = "config.toml"
+"""Name of the configuration file in the daemon's home."""
+
 LISTS = (
     "listen",
     "announce",
@@ -37,7 +43,7 @@ LISTS = (
     "label",
     "accelerator",
 )
-"""Keys with several values; a single one needs no brackets."""
+"""The settings that take a list of values. A single string is accepted as a list of one."""
 
 RIVALS = {
     "constellation": "catalog",
@@ -45,98 +51,144 @@ RIVALS = {
     "satellite": "city",
     "city": "satellite",
 }
-"""Keys that exclude each other: a flag or a variable replaces its rival in the file."""
+"""Mutually exclusive settings. A flag or variable for one overrides the other in config.toml."""
 
 Text = Annotated[str, Meta(max_length=1_024)]
 
 
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Every setting. Each field is a flag, an environment variable and a key of config.toml."""
+    """All settings of a daemon. Each is a flag, an environment variable and a key of
+    config.toml.
+    """
 
     name: Annotated[str, Meta(max_length=64)] = ""
-    """A name for this node; its site, or the end of its id, when empty."""
+    """Human-readable name of this node. Defaults to its site, or else to the end of its id."""
     listen: Annotated[tuple[Text, ...], Meta(min_length=1, max_length=8)] = (
         "/ip4/127.0.0.1/tcp/0",
     )
-    """Addresses to listen on, or HOST:PORT; 0.0.0.0 is all of this machine, port 0 a free one."""
+    """Addresses to listen on, as multiaddrs or HOST:PORT. Host 0.0.0.0 means all interfaces, and
+    port 0 any free port.
+    """
     announce: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
-    """Addresses that others are to dial instead, such as a mapped port."""
+    """Addresses that other nodes should dial instead of the listen addresses, such as a port mapped
+    through NAT.
+    """
     constellation: Text = ""
-    """The sky: a preset or a constellation code."""
+    """The constellation, as the name of a preset or as a constellation code."""
     catalog: Annotated[tuple[Text, ...], Meta(max_length=1_024)] = ()
-    """The sky instead: files of elements or ephemerides, or folders of them."""
+    """Files or folders of orbital elements or ephemerides, used instead of `constellation`."""
     stations: tuple[Text, ...] = ()
-    """Cities, NAME=LAT,LON,METRES or CSV files: the same on every node, in the same order."""
+    """Ground stations, as cities, NAME=LAT,LON,METRES or CSV files. Every node must list the same
+    stations in the same order.
+    """
     satellite: Text = ""
-    """The satellite of the sky that this node is."""
+    """The satellite that this node runs on. Cannot be combined with `city`."""
     city: Text = ""
-    """The station that this node is, one of `stations`."""
+    """The ground station that this node runs at, which must be one of `stations`."""
     isl: Text = ""
-    """Which satellites link to each other: plus-grid, fitted, nearest or FILE.py:FUNCTION; by the
-    sky when empty."""
+    """The policy for inter-satellite links: plus-grid, fitted, nearest or FILE.py:FUNCTION. The
+    default depends on the constellation.
+    """
     routing: Text = ""
-    """A routing rule of your own, FILE.py:FUNCTION; the earliest arrival when empty."""
+    """A custom routing rule, as FILE.py:FUNCTION. By default, packets take the route with the
+    earliest arrival.
+    """
     terminals: Annotated[int, Meta(ge=1, le=8)] | None = None
-    """Lasers of a satellite; 4 where the sky says nothing else."""
+    """Number of laser terminals on each satellite. Defaults to 4, unless the constellation defines
+    another number.
+    """
     min_elevation_deg: Annotated[float, Meta(ge=0, le=90)] | None = None
-    """How high over its horizon a station sees satellites; the constellation's own when empty."""
+    """Minimum elevation above the horizon at which a ground station can link to a satellite.
+    Defaults to the constellation's value.
+    """
     cross_plane_latitude_max_deg: Annotated[float, Meta(ge=0, le=90)] | None = None
-    """Lasers between planes are off beyond this latitude; the constellation's own when empty."""
+    """Latitude beyond which laser links between orbital planes are switched off. Defaults to the
+    constellation's value.
+    """
     ground: Text = ""
-    """Which satellites a station links to: all in view, the highest, or the longest in view."""
+    """The satellites that a ground station links to: `all` in view (the default), the `highest`, or
+    the ones that stay in view the `longest`.
+    """
     antennas: Annotated[int, Meta(ge=1, le=64)] | None = None
-    """Antennas of a station, unless it links to all."""
+    """Number of antennas at each ground station. Ignored if stations link to all satellites in
+    view.
+    """
     link: Annotated[tuple[Text, ...], Meta(max_length=32)] = ()
-    """Other link rules that replace the defaults of the sky: isl_range_max_km=5000..."""
+    """Further link parameters that override the constellation's defaults, each as KEY=VALUE, such
+    as `isl_range_max_km=5000`.
+    """
     slots: Annotated[int, Meta(ge=0, le=4_096)] = 1
-    """Shards run at the same time."""
+    """Number of shards that this node runs concurrently."""
     craft: Text = "none"
-    """The power and heat of this node: a spacecraft with battery and radiator, or mains power."""
+    """The spacecraft model that simulates this node's battery and radiator; `none` for
+    mains power.
+    """
     label: Annotated[tuple[Annotated[str, Meta(max_length=64)], ...], Meta(max_length=16)] = ()
-    """Properties of this node, such as `gpu`, that jobs may require."""
+    """Labels of this node, such as `gpu`, which jobs can require for placement."""
     accelerator: Annotated[tuple[Accelerator, ...], Meta(max_length=8)] = ()
-    """Execution providers offered to jobs, as `cuda`; `cpu`: none. When empty, all that start."""
+    """ONNX execution providers to offer to jobs, such as `cuda`; `cpu` offers none. By default,
+    every provider that starts successfully is offered.
+    """
     allow_command: bool = False
-    """Run shards of kind "command": any program, as this user, without a sandbox."""
+    """Whether to run shards of kind `command`, which can execute any program as the daemon's user,
+    without a sandbox.
+    """
     accept_jobs: Literal["auto", "yes", "no"] = "auto"
-    """Run work of other nodes; "auto": only while all addresses are on loopback."""
+    """Whether to run work submitted by other nodes. `auto` does so only if all listen and announce
+    addresses are loopback addresses.
+    """
     trust: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
-    """The `operator.toml` of each operator to trust; without any the mesh is open to all."""
+    """The `operator.toml` file of each operator to trust. If there are none, any node may join the
+    mesh.
+    """
     certificate: Text = ""
-    """The certificate of this node; `node.cert` in its home when empty."""
+    """Path of this node's certificate. Defaults to `node.cert` in the daemon's home."""
     bootstrap: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
-    """Addresses of nodes that are dialled while no link is up."""
+    """Addresses of nodes to dial whenever this node has no links."""
     emulate_light: bool = False
-    """For experiments: delay each frame by the light time of its contact."""
+    """Whether to delay each frame by the light time of its contact, for experiments."""
     emulate_rate_mbps: Annotated[float, Meta(ge=0.1)] | None = None
-    """For experiments: send at most so many Mb/s on each link."""
+    """Bandwidth limit on each link in Mb/s, for experiments. Unlimited by default."""
     upsets: Annotated[float, Meta(ge=0)] = 0.0
-    """For experiments: results that radiation changes in an hour of computing, in a quiet low
-    orbit; more in the South Atlantic Anomaly (`meshd/power/radiation.py`)."""
+    """Rate of simulated radiation upsets, for experiments: corrupted results per hour of computing
+    in a quiet low orbit. The rate is higher in the South Atlantic Anomaly (see
+    `meshd/power/radiation.py`).
+    """
     epoch: Text = ""
-    """Mission time at start, `TIME` or `TIME@REAL_TIME`; UTC now when empty."""
+    """Mission time at startup, as `TIME`, or `TIME@REAL_TIME` to fix the mission time at a given
+    real time. Defaults to the current UTC time.
+    """
     speed: Annotated[float, Meta(gt=0, le=10_000)] = 1.0
-    """Mission seconds in a real second. It moves the sky faster, not the computers."""
+    """Rate of the mission clock, in mission seconds per real second. It speeds up the orbits, not
+    computation.
+    """
     blobs_max_mb: Annotated[int, Meta(ge=1)] | None = None
-    """Disk for blobs, in MB. When empty, half of what is free at the start, and 2,048 at least."""
+    """Disk space for blobs, in MB. Defaults to half of the free space at startup, but at least
+    2,048.
+    """
     metrics: Text = ""
-    """HOST:PORT where Prometheus reads `/metrics`, without a password; none when empty."""
+    """HOST:PORT at which Prometheus can scrape `/metrics`, without authentication. Disabled by
+    default.
+    """
     api: Text = ""
-    """HOST:PORT of this machine for clients of the control API that have a capability of an
-    operator; none when empty."""
+    """Loopback HOST:PORT at which the control API is served to clients that present a capability
+    (an access token issued by an operator). Disabled by default.
+    """
     log_json: bool = False
-    """Write `daemon.log` as lines of JSON instead of text."""
+    """Whether to write `daemon.log` as JSON lines instead of plain text."""
     record: Text = ""
-    """A file to record all events in, for `meshsim replay`; none when empty."""
+    """Path of a file in which to record all events for `meshsim replay`. Disabled by default."""
     record_max_mb: Annotated[int, Meta(ge=1)] = 1_024
-    """The size at which a recording ends."""
+    """File size in MB at which recording stops."""
 
     @property
     def site(self) -> str:
+        """Name of the satellite or ground station that this node runs on; empty if it has none."""
         return self.satellite or name_of_place(self.city)
 
     @property
     def accepts_remote_jobs(self) -> bool:
+        """Whether the node runs work from other nodes, with `accept_jobs = "auto"` resolved."""
         if self.accept_jobs == "auto":
             return all(
                 _is_loopback(split_address(address)[1]) for address in self.listen + self.announce
@@ -145,11 +197,12 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def kinds(self) -> tuple[str, ...]:
+        """The kinds of shard that this node is allowed to run."""
         return ("onnx", "wasm", "command") if self.allow_command else ("onnx", "wasm")
 
 
 def home_folder(flag: Path | None = None, environ: Mapping[str, str] | None = None) -> Path:
-    """The daemon's folder: --home, else $MESHD_HOME, else the XDG data folder."""
+    """Return the daemon's home: `flag` (--home), else $MESHD_HOME, else meshd's XDG data folder."""
     env = os.environ if environ is None else environ
     if flag is not None:
         return flag.expanduser().absolute()
@@ -162,7 +215,17 @@ def home_folder(flag: Path | None = None, environ: Mapping[str, str] | None = No
 def load_config(
     home: Path, flags: Mapping[str, Any], environ: Mapping[str, str] | None = None
 ) -> Config:
-    """Merge the sources. Raises InputError "bad-config" naming the source and the key."""
+    """Merge flags, environment variables and config.toml into a validated `Config`.
+
+    Args:
+        home: The daemon's home folder, which may contain config.toml.
+        flags: Command-line values by setting name. None means that a flag was not given.
+        environ: The environment variables; `os.environ` by default.
+
+    Raises:
+        InputError: "bad-config" if a setting is unknown, is invalid or conflicts with another;
+            "bad-address" or "unknown-craft" for a malformed address or an unknown spacecraft.
+    """
     layers = _layers(home, flags, os.environ if environ is None else environ)
     merged = {key: value for layer in layers for key, value in layer.items()}
     config = _convert(merged, "the command line")
@@ -172,17 +235,17 @@ def load_config(
     _check_api(config)
     spacecraft_named(config.craft)
     if config.satellite and config.city:
-        raise InputError("bad-config", "a node is either a satellite or in a city, not both")
+        raise InputError("bad-config", "give either a satellite or a city, not both")
     if config.site and not (config.constellation or config.catalog):
         raise InputError(
             "bad-config",
-            f"{config.site!r} needs a sky: add --constellation PRESET or --catalog FILE",
+            f"{config.site!r} needs a constellation: add --constellation PRESET or --catalog FILE",
         )
     return config
 
 
 def sources_of(home: Path, flags: Mapping[str, Any]) -> dict[str, str]:
-    """Where each setting comes from: "flag", the name of a variable, FILE or "default"."""
+    """Return the source of each setting: "flag", a variable's name, "config.toml" or "default"."""
     file, environment, given = _layers(home, flags, os.environ)
     return (
         dict.fromkeys(Config.__struct_fields__, "default")
@@ -195,7 +258,10 @@ def sources_of(home: Path, flags: Mapping[str, Any]) -> dict[str, str]:
 def _layers(
     home: Path, flags: Mapping[str, Any], environ: Mapping[str, str]
 ) -> list[dict[str, Any]]:
-    """The settings that count of the file, the environment and the flags."""
+    """Return the settings from the file, the environment and the flags, in increasing precedence.
+
+    File settings that a flag or variable overrides or excludes are omitted.
+    """
     environment = _from_environment(environ)
     given = {key: value for key, value in flags.items() if value is not None}
     above = environment | given
@@ -206,7 +272,12 @@ def _layers(
 
 
 def _check_addresses(config: Config) -> None:
-    """Raises InputError "bad-address" too."""
+    """Validate the listen and announce addresses.
+
+    Raises:
+        InputError: "bad-address" if an address is malformed, or "bad-config" if an announced
+            address has a wildcard host or port 0.
+    """
     for address in config.listen:
         split_address(address)
     for address in config.announce:
@@ -217,21 +288,26 @@ def _check_addresses(config: Config) -> None:
 
 
 def _check_api(config: Config) -> None:
+    """Raise "bad-config" unless the shared API, if enabled, has an operator and uses loopback."""
     if not config.api:
         return
     if not config.trust:
-        message = "--api needs an operator, whose capabilities open it: name one with --trust"
+        message = "--api needs an operator to issue its access tokens: name one with --trust"
         raise InputError("bad-config", message)
     if not config.api.startswith(("127.", "localhost:", "[::1]:")):
         message = (
             f"--api {config.api} is open to other machines, and capabilities would travel in the "
-            "clear: use a loopback port, as 127.0.0.1:9470, behind a TLS proxy or an SSH tunnel"
+            "clear: use a loopback port, such as 127.0.0.1:9470, behind a TLS proxy or SSH tunnel"
         )
         raise InputError("bad-config", message)
 
 
 def read_settings(home: Path) -> dict[str, Any]:
-    """The keys of config.toml as they stand. Raises InputError "bad-config"."""
+    """Return the unvalidated contents of config.toml, or an empty dict if there is no such file.
+
+    Raises:
+        InputError: "bad-config" if the file cannot be read or is not valid TOML.
+    """
     path = home / FILE
     try:
         return tomllib.loads(read_user_settings(path)) if path.exists() else {}
@@ -242,7 +318,7 @@ def read_settings(home: Path) -> dict[str, Any]:
 
 
 def _from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
-    """`MESHD_SLOTS=4` is `slots = 4`; lists are separated by commas."""
+    """Read the settings from `MESHD_*` variables, in which lists are separated by commas."""
     settings: dict[str, Any] = {}
     for name in Config.__struct_fields__:
         text = environ.get(PREFIX + name.upper())
@@ -255,7 +331,12 @@ def _from_environment(environ: Mapping[str, str]) -> dict[str, Any]:
 
 
 def check_key(key: str, source: str) -> None:
-    """Raises InputError "bad-config" with the nearest key."""
+    """Check that `key` is the name of a setting.
+
+    Raises:
+        InputError: "bad-config" if it is not. The message names `source` and suggests a similar
+            key.
+    """
     if key not in Config.__struct_fields__:
         hint = did_you_mean(key, Config.__struct_fields__)
         raise InputError("bad-config", f"{source}: unknown key {key!r}{hint}")

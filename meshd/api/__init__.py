@@ -1,4 +1,4 @@
-"""The HTTP API of a daemon: its types, and how a table of operations is served and described.
+"""The daemon's HTTP API: its record types, and the code that serves and describes its operations.
 
-The answers are made in `meshd.daemon.handlers`. `schema` and `socket_path` are for clients too.
+The request handlers are in `meshd.daemon.handlers`. Clients also import `schema` and `socket_path`.
 """

@@ -1,7 +1,8 @@
-"""Capabilities: what an operator permits a client, as a biscuit that can be narrowed further.
+"""Capabilities: access tokens that an operator issues to clients, implemented with Biscuit.
 
-A biscuit is signed by the operator's key and can only lose rights on its way
-(https://www.biscuitsec.org). Its bearer may use it, unless it names a client.
+A Biscuit token (https://www.biscuitsec.org) is signed with the operator's key. Any holder can
+attenuate it by adding restrictions, but nobody can remove one. It is a bearer token unless it is
+bound to a client's id.
 """
 
 from __future__ import annotations
@@ -17,23 +18,35 @@ from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId
 
 Permission: TypeAlias = Literal["submit", "put", "read", "manage", "infer"]
-"""Over libp2p: submit jobs, and put what they need. Of the control API: read, and all else.
-`infer` allows the routes of OpenAI's protocol, and no others.
+"""An operation that a capability can allow.
+
+`submit` and `put` let a libp2p client submit jobs and upload blobs. On the control API, `read`
+allows GET requests, `manage` allows all other requests, and `infer` allows only the
+OpenAI-compatible routes.
 """
 
 WORK: tuple[Permission, ...] = ("submit", "put")
+"""The permissions that a libp2p client needs to run jobs, which `grant` gives by default."""
 
 TIME_MAX_NS = 200 * MILLISECOND
-"""What a check may take: it takes 1 ms, but a busy computer may stop for longer than the library's
-own limit of 1 ms, and would refuse at random."""
+"""Time limit for evaluating a capability.
+
+Evaluation takes about 1 ms. The library's default limit is also 1 ms, which would reject valid
+tokens at random on a busy machine.
+"""
 
 FACTS_MAX = 256
+"""Maximum number of Datalog facts that evaluating a capability may generate."""
+
 ITERATIONS_MAX = 32
+"""Maximum number of Datalog iterations that evaluating a capability may take."""
 
 biscuits: Any = biscuit_auth
-"""Its stubs are of another version."""
+"""The `biscuit_auth` module, typed as `Any` because its stubs describe a different version."""
 
 _ALGORITHM = biscuits.Algorithm.Ed25519
+"""The signature algorithm of operator keys."""
+
 _FAULTS: tuple[type[Exception], ...] = (
     biscuits.AuthorizationError,
     biscuits.BiscuitValidationError,
@@ -45,33 +58,43 @@ _FAULTS: tuple[type[Exception], ...] = (
     OverflowError,
     TypeError,
 )
+"""The exceptions that the Biscuit library raises for a malformed or unauthorized token."""
 
 
 @dataclass(frozen=True, slots=True)
 class CapabilityBounds:
-    """What a capability is narrowed to; None and () for no bound."""
+    """Restrictions to place on a capability. None or an empty tuple means no restriction."""
 
     until: Instant | None = None
+    """Time at which the capability expires."""
     kinds: tuple[str, ...] = ()
+    """The kinds of job that may be submitted, such as "wasm"."""
     slots: int | None = None
-    """Shards that may be under way at once."""
+    """Maximum number of unfinished shards across all jobs submitted with the capability."""
     client: NodeId | None = None
+    """Peer id of the only client that may use the capability."""
 
 
 @dataclass(frozen=True, slots=True)
 class AccessRequest:
-    """What a client asks to do; `kind` is that of the job it submits.
-
-    Over TCP clients are not known: there it is "".
-    """
+    """An operation that a client wants to perform, to be checked against its capability."""
 
     operation: Permission
+    """The permission that the operation requires."""
     client: NodeId
+    """The client's libp2p peer id; empty over HTTP, where clients are anonymous."""
     kind: str = ""
+    """The kind of the job being submitted; empty for other operations."""
 
 
 def grant(seed: bytes, bounds: CapabilityBounds, operations: tuple[Permission, ...] = WORK) -> str:
-    """A capability of the operator with this key, to do this."""
+    """Create a capability and return it as a base64 token.
+
+    Args:
+        seed: The operator's Ed25519 private key, which signs the token.
+        bounds: The restrictions to place on the capability.
+        operations: The operations that the capability allows.
+    """
     code, parameters = _checks(bounds)
     rights = "".join(f'right("{operation}");' for operation in operations)
     builder = biscuits.BiscuitBuilder(rights + code, parameters)
@@ -80,25 +103,36 @@ def grant(seed: bytes, bounds: CapabilityBounds, operations: tuple[Permission, .
 
 
 def attenuate(token: str, operator: NodeId, bounds: CapabilityBounds) -> str:
-    """The same with more bounds; the operator's key is not needed. InputError "bad-capability"."""
+    """Return a copy of a capability with further restrictions. No private key is needed.
+
+    Raises:
+        InputError: "bad-capability" if the token is malformed or was not signed by `operator`.
+    """
     try:
         known = biscuits.Biscuit.from_base64(token, _public(operator))
         return str(known.append(biscuits.BlockBuilder(*_checks(bounds))).to_base64())
     except _FAULTS as error:
-        raise InputError("bad-capability", f"this is no capability: {error}") from None
+        raise InputError("bad-capability", f"this is not a valid capability: {error}") from None
 
 
 @dataclass(frozen=True, slots=True)
 class Capability:
-    """One that is genuine: `name` is the same for all that were narrowed from it."""
+    """A capability (access token) whose signature has been verified against a trusted operator."""
 
     name: str
+    """Identifier shared by the original token and all tokens attenuated from it."""
     operator: NodeId
+    """Id of the operator that signed the token."""
     _token: Any
 
     @classmethod
     def read(cls, token: str, operators: tuple[NodeId, ...]) -> Capability:
-        """Raises MeshError "no-capability" or "bad-capability" (none of these signed it)."""
+        """Parse a base64 token and verify that one of the given operators signed it.
+
+        Raises:
+            MeshError: "no-capability" if the token is empty, or "bad-capability" if it is malformed
+                or none of the operators signed it.
+        """
         if not token:
             message = "this needs a capability of an operator; show one first"
             raise MeshError("no-capability", message)
@@ -112,9 +146,17 @@ class Capability:
         raise MeshError("bad-capability", message)
 
     def check(self, request: AccessRequest, shards: int, now: Instant) -> None:
-        """Raises MeshError "capability-refused" when a bound does not hold, or judging takes long.
+        """Check that the capability allows a request.
 
-        `shards` are those that would be under way by this capability.
+        Args:
+            request: The operation that the client wants to perform.
+            shards: Number of unfinished shards that the capability would have if the request were
+                allowed.
+            now: The current time, for the expiry check.
+
+        Raises:
+            MeshError: "capability-refused" if the permission is missing, a restriction is violated,
+                or evaluation exceeds its limits.
         """
         code = (
             "operation({operation}); client({client}); kind({kind}); shards({shards}); time({now});"
@@ -145,7 +187,10 @@ def _public(operator: NodeId) -> Any:
 
 
 def _checks(bounds: CapabilityBounds) -> tuple[str, dict[str, Any]]:
-    """The bounds as checks; what is about jobs alone lets a put pass."""
+    """Translate restrictions into Datalog checks and their parameters.
+
+    Blob uploads are exempt from the restrictions on job kinds and slots.
+    """
     code = ""
     parameters = dict[str, Any]()
     if bounds.until is not None:
@@ -164,5 +209,5 @@ def _checks(bounds: CapabilityBounds) -> tuple[str, dict[str, Any]]:
 
 
 def _date(at: Instant) -> datetime:
-    """To the second, as biscuits have it."""
+    """Convert an instant to a datetime in whole seconds, the resolution of Biscuit dates."""
     return datetime.fromtimestamp(at // SECOND, UTC)

@@ -1,4 +1,4 @@
-"""Requests read within their bounds, answers written, and errors made answers with a code."""
+"""Parses HTTP requests within size limits, encodes responses, and maps errors to statuses."""
 
 from __future__ import annotations
 
@@ -23,16 +23,25 @@ from meshd.adapters.terminal import print_status
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
 
 BODY_BYTES_MAX = 8 << 20
-"""A job of 10,000 shards is 1 MB of JSON. Blobs are streamed and have their own limit."""
+"""Maximum size of a request body. For comparison, a job of 10,000 shards is 1 MB of JSON.
+
+Blobs are streamed and have their own limit.
+"""
 
 DISCARDED_BYTES_MAX = 1 << 30
-"""What is read of the body of a refused request."""
+"""Maximum amount of a rejected request's body that is read and discarded before responding."""
 
 QUERY_BYTES_MAX = 4_096
+"""Maximum length of a request's query string."""
 
 NDJSON = "application/x-ndjson"
+"""Media type of a stream with one JSON value per line."""
+
 OCTETS = "application/octet-stream"
+"""Media type of raw binary bodies."""
+
 METRICS_TEXT = "text/plain; version=0.0.4; charset=utf-8"
+"""Media type of the Prometheus text exposition format."""
 
 T = TypeVar("T")
 
@@ -51,23 +60,28 @@ _STATUS: dict[str, int] = {
     "disk-full": 503,
     "not-stored": 504,
 }
+"""HTTP status for the error codes that do not use the default status of their exception class."""
 
 
 @dataclass(frozen=True, slots=True)
 class Download:
-    """Bytes that are read while they are sent."""
+    """A handler's binary response, which is read lazily while it is streamed to the client."""
 
     size: int
+    """Total size in bytes, sent as the Content-Length."""
     chunks: Iterator[bytes]
+    """The content, in order."""
 
 
 class Duplex(Response):
-    """Bytes that are written while the body of the request is still being read."""
+    """A binary response that is streamed while the request body is still being read."""
 
     def __init__(
         self, run: Callable[[Callable[[bytes], Awaitable[None]]], Awaitable[None]]
     ) -> None:
-        """`run` is given a function that writes."""
+        """Store `run`, a coroutine function that produces the body by calling its `write`
+        argument.
+        """
         super().__init__()
         self._run = run
 
@@ -88,7 +102,19 @@ class Duplex(Response):
 
 
 def parse_query(request: Request, records: dict[str, Any]) -> dict[str, Any]:
-    """Records of these types by name: every parameter of the query must be a field of one."""
+    """Parse a request's query string into one or more records.
+
+    Args:
+        request: The HTTP request.
+        records: The record type of each handler argument, by argument name.
+
+    Returns:
+        The parsed records, by argument name.
+
+    Raises:
+        InputError: "bad-request" if the query is too long, has a parameter that belongs to no
+            record, or has a missing or invalid value.
+    """
     query = request.url.query
     if len(query) > QUERY_BYTES_MAX:
         raise InputError("bad-request", f"the query is longer than {QUERY_BYTES_MAX} bytes")
@@ -98,7 +124,7 @@ def parse_query(request: Request, records: dict[str, Any]) -> dict[str, Any]:
     for name in values:
         if name not in known:
             allowed = ", ".join(known) or "none"
-            raise InputError("bad-request", f"no parameter {name!r} here; there is: {allowed}")
+            raise InputError("bad-request", f"unknown parameter {name!r}; allowed: {allowed}")
     arguments = {}
     for name, kind in records.items():
         names = {field.encode_name for field in fields[name]}
@@ -112,7 +138,8 @@ def parse_query(request: Request, records: dict[str, Any]) -> dict[str, Any]:
         for field in fields[name]:
             value = getattr(record, field.name)
             if isinstance(value, float) and not math.isfinite(value):
-                raise InputError("bad-request", f"{field.encode_name}={value} is no number")
+                message = f"{field.encode_name}={value} is not a finite number"
+                raise InputError("bad-request", message)
     return arguments
 
 
@@ -124,6 +151,11 @@ def _fields(kind: Any) -> tuple[inspect.Field, ...]:
 
 
 def parse_json(data: bytes, kind: type[T]) -> T:
+    """Decode a JSON request body as the given type, treating an empty body as `{}`.
+
+    Raises:
+        InputError: "bad-request" if the body is malformed or does not match the type.
+    """
     try:
         return msgspec.json.decode(data or b"{}", type=kind)
     except MALFORMED as error:
@@ -131,7 +163,11 @@ def parse_json(data: bytes, kind: type[T]) -> T:
 
 
 async def read_body(chunks: AsyncIterator[bytes]) -> bytes:
-    """The whole body of a request."""
+    """Read a whole request body into memory.
+
+    Raises:
+        InputError: "body-too-large" if it exceeds `BODY_BYTES_MAX`.
+    """
     data = b""
     async for chunk in chunks:
         data += chunk
@@ -142,7 +178,10 @@ async def read_body(chunks: AsyncIterator[bytes]) -> bytes:
 
 
 async def discard(chunks: AsyncIterator[bytes]) -> None:
-    """Read the rest of a body: an answer that overtakes its request makes hypercorn write twice."""
+    """Read and discard the rest of a request body, up to `DISCARDED_BYTES_MAX`.
+
+    Responding before the request is complete would make hypercorn write twice.
+    """
     length = 0
     async for chunk in chunks:
         length += len(chunk)
@@ -150,13 +189,18 @@ async def discard(chunks: AsyncIterator[bytes]) -> None:
             return
 
 
-# --- answers --------------------------------------------------------------------------------------
+# --- responses ------------------------------------------------------------------------------------
 
 
 def response_of(
     answer: Any, status: int, request: Request, background: BackgroundTask | None = None
 ) -> Response:
-    """Whatever a handler has returned, as HTTP."""
+    """Convert a handler's return value into an HTTP response.
+
+    A `Download` becomes a binary stream, an asynchronous iterator a stream of JSON values, and a
+    string Prometheus text. A `Response` is returned unchanged. Anything else is encoded as JSON;
+    `status` and `background` apply only in that case.
+    """
     match answer:
         case Response():
             return answer
@@ -172,14 +216,14 @@ def response_of(
 
 
 async def _yielding(chunks: Iterator[bytes]) -> AsyncIterator[bytes]:
-    """The chunks, with other tasks in between."""
+    """Yield the chunks, letting other trio tasks run after each one."""
     for chunk in chunks:
         yield chunk
         await trio.lowlevel.checkpoint()
 
 
 def _stream(request: Request, rows: AsyncIterator[Any]) -> StreamingResponse:
-    """Rows as they come: lines of JSON, or server-sent events for a client that accepts those."""
+    """Stream rows as NDJSON, or as server-sent events if the client accepts them."""
     if "text/event-stream" in request.headers.get("accept", ""):
         events = (b"data: " + msgspec.json.encode(row) + b"\n\n" async for row in rows)
         return StreamingResponse(events, media_type="text/event-stream")
@@ -196,25 +240,31 @@ def _error(status: int, code: str, message: str) -> Response:
 
 
 async def error_response(request: Request, error: Exception) -> Response:
+    """Convert a `MeshError` into a JSON error response with a matching HTTP status."""
     assert isinstance(error, MeshError)
     other = 404 if isinstance(error, NotFound) else 400 if isinstance(error, InputError) else 409
     return _error(_STATUS.get(error.code, other), error.code, error.message)
 
 
 async def not_found_response(request: Request, error: Exception) -> Response:
+    """Return the JSON error response for an unknown path or an unsupported method."""
     assert isinstance(error, HTTPException)
     where = f"{request.method} {request.url.path}"
     if error.status_code == 405:
-        return _error(405, "bad-method", f"{where}: this path takes another method")
+        return _error(405, "bad-method", f"{where}: this path does not support that method")
     return _error(error.status_code, "unknown-path", f"{where}: no such path in this API")
 
 
 async def disconnected_response(request: Request, error: Exception) -> Response:
-    return _error(400, "client-gone", "the client went away before its request was whole")
+    """Return the error response for a client that disconnected in the middle of its request."""
+    return _error(400, "client-gone", "the client disconnected before its request was complete")
 
 
 async def internal_error_response(request: Request, error: Exception) -> Response:
-    """A fault of ours: the operator gets the traceback, the client a code, the daemon lives."""
+    """Log the traceback of an unexpected exception and return a generic 500 response.
+
+    Running out of file descriptors is reported separately, as status 503 with the code "no-files".
+    """
     if isinstance(error, OSError) and error.errno in (errno.EMFILE, errno.ENFILE):
         message = (
             "the daemon has no file descriptor left for this: end some of its clients, or raise "

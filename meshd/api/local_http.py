@@ -1,6 +1,7 @@
-"""HTTP/1.1 on the control socket: h11 under an ASGI application, without hypercorn's tasks.
+"""A minimal HTTP/1.1 server for the control socket, which runs an ASGI application on h11.
 
-Only the daemon's own user can connect. Ports on TCP are served by hypercorn.
+It avoids the overhead of hypercorn's tasks. Only the daemon's own user can connect to this socket;
+TCP ports are served by hypercorn.
 """
 
 from __future__ import annotations
@@ -16,20 +17,25 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Scope
 
 HEAD_S = 60.0
-"""How long a connection may take to send the head of its next request."""
+"""Timeout for receiving the headers of a connection's next request, or an unread body."""
 
 BUFFER_BYTES = 1 << 16
-"""The longest head, and what a streamed answer gathers before it waits for its reader."""
+"""Maximum size of a request's headers, and of buffered response data before backpressure
+applies.
+"""
 
 LINGER_BYTES = 1 << 20
-"""What is read of a body after its answer."""
+"""Maximum amount of a request body that is read and discarded after the response was sent."""
 
 _BROKEN = (trio.BrokenResourceError, trio.ClosedResourceError)
+"""The exceptions that trio raises when a connection is broken or closed."""
+
 _MALFORMED = b"HTTP/1.1 400 \r\ncontent-length: 0\r\nconnection: close\r\n\r\n"
+"""The raw response to a request that is not valid HTTP."""
 
 
 async def serve_connection(app: ASGIApp, stream: trio.abc.Stream) -> None:
-    """Answer requests until the client or an unfinished exchange ends the connection."""
+    """Serve requests on one connection until it closes, times out or cannot be kept alive."""
     http = h11.Connection(h11.SERVER, BUFFER_BYTES)
     with suppress(trio.TooSlowError, *_BROKEN):
         while True:
@@ -54,7 +60,10 @@ async def _next_event(http: h11.Connection, stream: trio.abc.Stream) -> object:
 
 
 class _Exchange:
-    """One request and its answer. Rows that are ready together leave in one write."""
+    """One request and its response, bridged between h11 and ASGI.
+
+    Response chunks that are ready at the same time are coalesced into one write.
+    """
 
     def __init__(
         self,
@@ -72,13 +81,16 @@ class _Exchange:
         self._is_flush_due = False
 
     async def run(self, app: ASGIApp) -> None:
-        with suppress(Exception):  # the application has reported it, and answered if it could
+        with suppress(Exception):  # the application has logged it and tried to respond
             await app(self._scope(), self._receive, self._send)
         if self._http.our_state in (h11.DONE, h11.MUST_CLOSE):
             await self._linger()
 
     async def _linger(self) -> None:
-        """Read a body that its answer has overtaken: closing would break the client's write."""
+        """Drain the rest of the request body after an early response (a lingering close).
+
+        Closing immediately would make the client's write fail.
+        """
         left = LINGER_BYTES
         with trio.move_on_after(HEAD_S), suppress(h11.RemoteProtocolError, *_BROKEN):
             while self._http.their_state is h11.SEND_BODY and left > 0:
@@ -108,7 +120,7 @@ class _Exchange:
             while len(http.trailing_data[0]) < BUFFER_BYTES and (
                 data := await self._stream.receive_some()
             ):
-                http.receive_data(bytes(data))  # the next request
+                http.receive_data(bytes(data))  # the start of a pipelined request
         return {"type": "http.disconnect"}
 
     async def _send(self, message: Message) -> None:
@@ -132,5 +144,5 @@ class _Exchange:
             self._unsent = bytearray()
             self._is_flush_due = False
             if data:
-                with suppress(*_BROKEN):  # `_receive` reports it
+                with suppress(*_BROKEN):  # `_receive` reports the disconnect
                     await self._stream.send_all(data)

@@ -1,4 +1,4 @@
-"""A table of operations described as OpenAPI 3.1, from the types of their handlers."""
+"""Generates an OpenAPI 3.1 document from the type annotations of the API's handlers."""
 
 from __future__ import annotations
 
@@ -16,10 +16,11 @@ from meshd.api.schema import JsonObject
 from meshd.distribution import installed_version
 
 SCHEMAS = "#/components/schemas/{name}"
+"""Template of the `$ref` that points to a record's schema in the OpenAPI document."""
 
 
 def document(operations: Iterable[Operation]) -> JsonObject:
-    """The description, as JSON."""
+    """Return the OpenAPI document for the given operations, as a JSON object."""
     operations = tuple(operations)
     types = [schema.ApiError, *(kind for each in operations for kind in _types(each))]
     schemas, components = msgspec.json.schema_components(types, ref_template=SCHEMAS)
@@ -33,9 +34,10 @@ def document(operations: Iterable[Operation]) -> JsonObject:
         "info": {
             "title": "meshd control API",
             "version": installed_version(),
-            "description": "HTTP on the Unix socket in a daemon's home (api.sock). Whoever can "
-            "open the socket may do everything. Where a daemon shares its API over TCP (--api), a "
-            "capability of an operator lets its bearer read (every GET), or do all of it.",
+            "description": "HTTP on the Unix socket in a daemon's home (api.sock). Anyone who "
+            "can open the socket has full access. If the daemon also serves the API over TCP "
+            "(--api), each request there needs a bearer token (a capability) from an operator, "
+            "which grants either read access (every GET) or full access.",
             "license": {"name": "Apache-2.0", "identifier": "Apache-2.0"},
         },
         "paths": paths,
@@ -48,7 +50,7 @@ def document(operations: Iterable[Operation]) -> JsonObject:
 
 
 def _answer(operation: Operation) -> tuple[str, Any]:
-    """Media type and type of what an operation answers."""
+    """Return the media type and the Python type of an operation's response."""
     kind = operation.types["return"]
     if get_origin(kind) is AsyncIterator:
         return NDJSON, get_args(kind)[0]
@@ -60,7 +62,7 @@ def _answer(operation: Operation) -> tuple[str, Any]:
 
 
 def _body(operation: Operation) -> Any:
-    """The type of the JSON that an operation is sent; None for none."""
+    """Return the type of an operation's JSON request body, or None if it takes no JSON body."""
     if operation.method == "GET" or operation.body is not None:
         return None
     return next(iter(operation.records.values()), schema.Request)
@@ -73,6 +75,7 @@ def _types(operation: Operation) -> Iterator[Any]:
 
 
 def _described(operation: Operation, schema_of: dict[str, JsonObject]) -> JsonObject:
+    """Return the OpenAPI Operation Object for one operation."""
     media, answer = _answer(operation)
     described: JsonObject = {
         "operationId": operation.name,
@@ -84,7 +87,7 @@ def _described(operation: Operation, schema_of: dict[str, JsonObject]) -> JsonOb
                 "content": {media: {"schema": schema_of[repr(answer)]}},
             },
             "default": {
-                "description": "Refused, with a code",
+                "description": "An error, with a stable code and a message",
                 "content": {"application/json": {"schema": schema_of[repr(schema.ApiError)]}},
             },
         },

@@ -1,12 +1,16 @@
-"""A table of operations, served as HTTP: what each is asked and answers, its handler's types say.
+"""Serves a table of operations over HTTP, deriving each one's interface from its handler's types.
 
-    async def explain(self, job: str, request: ExplainRequest) -> PlacementExplanation
+A handler is an ordinary annotated function or method:
 
-A parameter of a handler is part of the path, by its name; or a record, read from the query of a
-GET and from the JSON body of a POST; or `bytes` or `AsyncIterator[bytes]`, the body as it comes
-(records are read from the query then). It returns records, as JSON; an iterator of them, a line
-each; text; a `Download`; or a response of its own. It refuses with a MeshError. `openapi` describes
-the same table.
+    def explain(self, job: str, request: ExplainRequest) -> PlacementExplanation
+
+A parameter that is named in the path receives that path segment. A parameter of type `bytes` or
+`AsyncIterator[bytes]` receives the raw body. Any other parameter is a record, which is parsed from
+the JSON body, or from the query string if the operation is a GET, takes a raw body or can block.
+
+A handler returns records (sent as JSON), an asynchronous iterator of records (one per line), text,
+a `Download` or a `Response`. It rejects a request by raising `MeshError`. The `openapi` module
+generates its document from the same table.
 """
 
 from __future__ import annotations
@@ -46,25 +50,30 @@ from protocols.errors import MeshError
 Handler: TypeAlias = Callable[..., Any]
 
 _BODIES = (bytes, AsyncIterator[bytes])
+"""The annotations that mark a handler parameter as the raw request body."""
 
 
 @dataclass(frozen=True)
 class Operation:
-    """One request that can be made."""
+    """One endpoint of the API: an HTTP method and path, with the handler that serves it."""
 
     method: str
     path: str
+    """The Starlette route pattern, such as `/v1/jobs/{job}`."""
     summary: str
+    """One-line description for the OpenAPI document and the reference page."""
     handler: Handler
-    """A function, or the method of a class whose instance is bound later."""
+    """A function, or an unbound method that `control_app` binds to its instance."""
     status: int = 200
+    """HTTP status of a successful JSON response."""
     then: Handler | None = None
-    """Called once the answer has left."""
+    """A callback to run after the response has been sent, or None."""
     waits: Waits | None = None
+    """The concurrency limit of a long-polling or streaming operation; None for other operations."""
 
     @property
     def name(self) -> str:
-        """For generated clients."""
+        """The OpenAPI `operationId`, such as `get_jobs_job`, which generated clients use."""
         words = [
             word for word in re.split(r"[^a-z]+", self.path) if word not in ("", "v", "int", "path")
         ]
@@ -72,7 +81,10 @@ class Operation:
 
     @cached_property
     def types(self) -> dict[str, Any]:
-        """Of the handler's parameters, and "return"; those with a default are for other callers."""
+        """The types of the handler's required parameters by name, and its return type as "return".
+
+        Parameters with a default value are meant for other callers and are not exposed over HTTP.
+        """
         form = signature(self.handler, eval_str=True)
         wanted = [each for each in form.parameters.values() if each.default is each.empty]
         types = {each.name: each.annotation for each in wanted if each.name != "self"}
@@ -80,25 +92,33 @@ class Operation:
 
     @cached_property
     def body(self) -> str | None:
-        """The parameter that is the body as it comes."""
+        """Name of the handler parameter that receives the raw request body, or None."""
         return next((name for name, kind in self.types.items() if kind in _BODIES), None)
 
     @cached_property
     def records(self) -> dict[str, Any]:
-        """Parameters that are read from the query or a JSON body."""
+        """The types of the handler parameters that are parsed from the query or JSON
+        body, by name.
+        """
         others = {"return", self.body, *re.findall(r"{(\w+)", self.path)}
         return {name: kind for name, kind in self.types.items() if name not in others}
 
     @property
     def is_queried(self) -> bool:
-        """Whether its records are read from the query, and the query has nothing else."""
+        """Whether the records are parsed from the query string, which may contain nothing else."""
         return self.method == "GET" or bool((self.body or self.waits) and self.records)
 
 
 def control_app(
     operations: Iterable[Operation], bind: Callable[[Handler], Handler] = lambda handler: handler
 ) -> Starlette:
-    """An application that serves them; `bind` makes a bound method of each handler."""
+    """Build the ASGI application that serves the given operations.
+
+    Args:
+        operations: The endpoints to serve.
+        bind: Converts each operation's handler into a callable, for example by binding a method to
+            its instance.
+    """
     return Starlette(
         routes=[
             Route(
@@ -144,7 +164,7 @@ def _endpoint(
 async def _arguments(
     operation: Operation, request: Request, body: AsyncIterator[bytes]
 ) -> dict[str, Any]:
-    """What the handler is called with."""
+    """Parse a request's path, query and body into the keyword arguments of its handler."""
     arguments = dict(request.path_params)
     if operation.body is not None:
         whole = operation.types[operation.body] is bytes
@@ -156,5 +176,5 @@ async def _arguments(
         for name, kind in operation.records.items():
             arguments[name] = parse_json(data, kind)
         if not operation.records:
-            parse_json(data, schema.Request)  # which refuses every field
+            parse_json(data, schema.Request)  # rejects a body that has any field
     return arguments

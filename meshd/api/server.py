@@ -1,8 +1,8 @@
-"""The sockets that the API is served on: one in the daemon's home, others over TCP if wanted.
+"""Serves the API on the Unix socket in the daemon's home and, optionally, on TCP ports.
 
-The socket in the home is for the daemon's own user. The API over TCP is for other accounts and
-programs: each request bears a capability (`Authorization: Bearer ...`) to read, or to manage.
-Metrics can be read over TCP without one, and nothing else.
+Only the daemon's own user can open the Unix socket. The TCP API is for other accounts and programs,
+so each request must carry a capability (`Authorization: Bearer ...`) that allows it. Only the
+metrics port needs no authentication.
 """
 
 from __future__ import annotations
@@ -34,25 +34,31 @@ if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
 BACKLOG = 4_096
+"""Listen backlog of the API's sockets."""
 
 GRACE_S = 0.2
-"""How long requests may take to end once the server does."""
+"""Time that in-flight TCP requests are given to finish when the server shuts down."""
 
 _INFERENCE = re.compile(r"POST /v1/chat/completions|GET /v1/models(/.*)?")
+"""Pattern for the method and path of the OpenAI-compatible routes."""
 
 _LOOPBACK = re.compile(r"(localhost|127\.0\.0\.1|\[::1\])(:\d+)?")
-"""With any port: `ssh -L` may use another."""
+"""Pattern for a loopback Host header. Any port matches, since `ssh -L` may forward another."""
 
 CapabilityCheck: TypeAlias = Callable[[str, Permission], None]
-"""Whether a capability permits this now; raises the codes of `Capability`."""
+"""A callback that raises `MeshError` unless the given token currently grants the permission."""
 
 
 async def serve_control_socket(
     app: Starlette, home: Path, *, task_status: TaskStatus[Path] = trio.TASK_STATUS_IGNORED
 ) -> None:
-    """Serve on the home's socket until cancelled; `started` gives its path.
+    """Serve the API on the home's Unix socket until cancelled.
 
-    The home's lock must be held. Raises MeshError "cannot-listen" or "bad-runtime-folder".
+    The caller must hold the home's lock. `nursery.start` returns the socket's path.
+
+    Raises:
+        MeshError: "cannot-listen" if the socket cannot be bound, or "bad-runtime-folder" if the
+            home's path is too long and no private folder is available instead.
     """
     with _listen_in(home) as (path, listener):
         listeners = [trio.SocketListener(trio.socket.from_stdlib_socket(listener))]
@@ -67,9 +73,17 @@ async def serve_tcp(
     *,
     task_status: TaskStatus[int] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve at HOST:PORT, as `flag` asked for it, until cancelled; `started` gives the port.
+    """Serve an ASGI application on a TCP port until cancelled.
 
-    Raises InputError "bad-config", MeshError "cannot-listen".
+    Args:
+        app: The application to serve.
+        address: The HOST:PORT to listen on.
+        flag: The command-line flag that supplied the address, for error messages.
+        task_status: Receives the bound port, which `nursery.start` returns.
+
+    Raises:
+        InputError: "bad-config" if the address is malformed.
+        MeshError: "cannot-listen" if it cannot be bound.
     """
     with _listen_at(address, flag) as listener:
         async with trio.open_nursery() as nursery:
@@ -78,7 +92,7 @@ async def serve_tcp(
 
 
 def metrics_app(text: Callable[[], str]) -> Starlette:
-    """GET /metrics and nothing else; a scraper may add a query of its own."""
+    """Build an application that serves only `GET /metrics` and ignores any query string."""
 
     async def answer(request: Request) -> Response:
         return Response(text(), media_type=METRICS_TEXT)
@@ -87,7 +101,7 @@ def metrics_app(text: Callable[[], str]) -> Starlette:
 
 
 class CapabilityGuard:
-    """An application that passes on only requests that bear a capability for them."""
+    """ASGI middleware that rejects HTTP requests unless their bearer token allows them."""
 
     def __init__(self, app: ASGIApp, check: CapabilityCheck) -> None:
         self._app = app
@@ -108,21 +122,25 @@ class CapabilityGuard:
     def _admit(self, request: Request) -> None:
         if _INFERENCE.fullmatch(f"{request.method} {request.scope['path']}"):
             if not is_local_origin(request):
-                message = "models answer programs that name this host as localhost or 127.0.0.1"
-                raise MeshError("foreign-origin", message + ", and no page of another origin")
-            with suppress(MeshError):  # one to read, or to manage, does as well
+                message = "address this host as localhost or 127.0.0.1 to use its models"
+                raise MeshError("foreign-origin", message + "; cross-origin requests are refused")
+            with suppress(MeshError):  # fall back to the `read` or `manage` permission
                 return self._check(bearer_of(request), "infer")
         self._check(bearer_of(request), "read" if request.method == "GET" else "manage")
 
 
 def is_local_origin(request: Request) -> bool:
-    """Not so for a web page of another origin, nor for one whose name was made to lead here."""
+    """Return whether a request has a loopback Host header and no foreign Origin header.
+
+    This blocks cross-origin requests from web pages, as well as DNS rebinding.
+    """
     host = request.headers.get("host", "")
     own = f"http://{host}"
     return bool(_LOOPBACK.fullmatch(host)) and request.headers.get("origin", own) == own
 
 
 def bearer_of(request: Request) -> str:
+    """Return a request's bearer token, or "" if it is missing or too long."""
     scheme, _, token = request.headers.get("authorization", "").partition(" ")
     token = token.strip()
     return token if scheme.lower() == "bearer" and len(token) <= CAPABILITY_CHARS_MAX else ""
@@ -130,6 +148,7 @@ def bearer_of(request: Request) -> str:
 
 @contextmanager
 def _listen_in(home: Path) -> Iterator[tuple[Path, socket.socket]]:
+    """Bind the home's control socket, yield its path and listener, and remove it afterwards."""
     path = choose_socket(home)
     try:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as listener:
@@ -149,7 +168,7 @@ def _listen_in(home: Path) -> Iterator[tuple[Path, socket.socket]]:
 def _listen_at(address: str, flag: str) -> socket.socket:
     host, _, port = address.rpartition(":")
     if not host or not port.isdecimal() or int(port) > 65_535:
-        message = f"{flag} {address} is no HOST:PORT, such as 127.0.0.1:9469"
+        message = f"{flag} {address} is not HOST:PORT, such as 127.0.0.1:9469"
         raise InputError("bad-config", message)
     try:
         family = socket.AF_INET6 if ":" in host else socket.AF_INET
@@ -168,7 +187,7 @@ async def _serve(
     *,
     task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED,
 ) -> None:
-    """Serve quietly: it logs nothing, and does not name its software."""
+    """Run hypercorn on a listening socket, without logging and without a Server header."""
     from hypercorn.config import Config, Sockets
     from hypercorn.trio.run import worker_serve
     from hypercorn.utils import wrap_app

@@ -1,4 +1,7 @@
-"""What the control API is asked and answers about served models and tunnels."""
+"""Request and response records of the control API for served models and tunnels.
+
+The conventions described in `meshd.api.schema` apply here too.
+"""
 
 from __future__ import annotations
 
@@ -10,168 +13,281 @@ from msgspec import Meta
 from meshd.api.schema import NonEmpty, Request
 
 WINDOW_MAX = 64
+"""Maximum number of inference frames that one client may have in flight."""
+
 PLACES_MAX = 16
+"""Maximum number of places over which one model can be served."""
+
 REPLICAS_MAX = 16
+"""Maximum number of replicas that can be requested for each place of a model."""
 
 Port: TypeAlias = Annotated[int, Meta(ge=0, le=65_535)]
 Replicas: TypeAlias = Annotated[int, Meta(ge=1, le=REPLICAS_MAX)]
 
 
 class ServeRequest(Request, frozen=True):
-    """A model whose blobs are here, and where to keep it. With neither `over` nor `on` it follows
-    its clients. A part is the cid of an ONNX model, and that of its weights if they are apart.
+    """A request to keep a model loaded for inference. If neither `over` nor `on` is given, replicas
+    are placed near the model's clients.
     """
 
     name: str
+    """The name by which clients address the model: 1 to 64 letters, digits, dots, underscores and
+    hyphens.
+    """
     kind: Literal["onnx", "chat"]
+    """`onnx` for a model that maps arrays to arrays, `chat` for a language model."""
     parts: list[tuple[str, str | None]]
+    """One pair for each pipeline stage: the content id of its ONNX model, and that of its external
+    weights or null. An `onnx` model has exactly one part.
+    """
     memory_mb: Annotated[int, Meta(ge=1, le=1 << 20)]
+    """Memory limit for a replica, in MiB."""
     vocabulary: str | None = None
+    """Content id of a chat model's tokenizer and chat template; null for an `onnx` model."""
     context: int = 0
+    """Context length of a chat model, in tokens."""
     quota_hz: float = 0.0
+    """Rate limit for each client, in frames or chat responses per second; 0 for no limit."""
     over: Annotated[list[NonEmpty], Meta(max_length=PLACES_MAX)] = msgspec.field(
         default_factory=list
     )
+    """The places on the ground that the model is served over, as cities or coordinates. Cannot be
+    combined with `on`.
+    """
     radius_km: float | None = None
+    """Radius around each place within which a serving satellite must be. If null, any satellite in
+    view of the place qualifies.
+    """
     speed_km_h: float = 0.0
+    """Speed at which the places move, for example for a ship."""
     heading_deg: float = 0.0
+    """Direction in which the places move, clockwise from north."""
     on: Annotated[list[NonEmpty], Meta(max_length=64)] = msgspec.field(default_factory=list)
+    """The nodes on which the model is loaded, by name, site or id. Cannot be combined
+    with `over`.
+    """
     replicas: Replicas = 1
+    """Minimum number of replicas for each place."""
     replicas_max: Replicas = 4
+    """Maximum number of replicas to which each place scales up under load."""
 
 
 class ReplicaRow(msgspec.Struct):
-    """A part of a model on one node. A `successor` takes over at `switch_at`, a `spare` if the
-    serving one fails; `busy` is the share of time in which it computes.
-    """
+    """One replica: a model, or one pipeline stage of it, loaded on a node."""
 
     node: str
+    """Id of the node that hosts the replica."""
     node_name: str
+    """Name of the node that hosts the replica."""
     stage: int
+    """Index of the pipeline stage, starting at 0."""
     role: Literal["serving", "successor", "spare", "leaving"]
+    """`serving` handles requests, `successor` takes over at `switch_at`, `spare` is a standby that
+    takes over on failure, and `leaving` is no longer assigned.
+    """
     state: Literal["loading", "ready", "failed"]
+    """Whether the replica is still loading, is ready, or has failed."""
     place: str
+    """The place or node that the replica serves; empty for a replica that is leaving."""
     switch_at: str | None
+    """Time at which a successor takes over; null for other roles."""
     busy: float
+    """Fraction of time that the replica spent computing since its previous report, from 0 to 1."""
     batches: bool | None
+    """Whether the replica runs queued frames together as one batch; null until it has measured
+    that.
+    """
 
 
 class ClientRow(msgspec.Struct):
-    """A daemon that uses a model, by its own account. The gap is in real time."""
+    """A daemon that uses a served model, with the statistics that it reports."""
 
     node: str
+    """Id of the client's node."""
     node_name: str
+    """Name of the client's node."""
     answers: int
+    """Number of responses that the client has received."""
     served_by: str | None
+    """Name of the node that most recently answered the client; null before the first response."""
     hand_overs: int
+    """Number of handovers between replicas that the client has seen."""
     gap_ms_max: float
+    """The longest extra delay that a handover caused the client, in real time."""
 
 
 class HandOverRow(msgspec.Struct):
-    """A seat has gone to a node: at first, or as the one before has left or was lost."""
+    """A change of the node that serves one stage of a model for one place."""
 
     at: str
+    """Time of the handover."""
     place: str
+    """The place or node for which the model is served."""
     stage: int
+    """Index of the pipeline stage, starting at 0."""
     before: str | None
+    """Name of the node that served before; null if there was none."""
     after: str
+    """Name of the node that took over."""
     why: Literal["begun", "left", "lost"]
+    """`begun` for the first assignment, `left` for a planned handover, `lost` for a failover."""
 
 
 class ServedModel(msgspec.Struct):
-    """A served model. Its keeper alone knows more than its name and kind."""
+    """The status of a served model. Only the daemon that controls the model knows the details;
+    other daemons report its name, kind and controller.
+    """
 
     name: str
+    """The name by which clients address the model."""
     kind: str
+    """`onnx` for a model that maps arrays to arrays, `chat` for a language model."""
     keeper: str
+    """Name of the model's controller: the node at which it was served, which places its
+    replicas.
+    """
     status: Literal["ready", "loading", "failed", "elsewhere", "stopped"]
+    """`ready` once every stage has a ready replica. `elsewhere` means that another daemon controls
+    the model.
+    """
     over: list[str] = []
+    """The places that the model is served over; `everywhere` if it follows its clients, and empty
+    if it is served on fixed nodes.
+    """
     stages: int | None = None
+    """Number of pipeline stages; null if another daemon controls the model."""
     begun_at: str | None = None
+    """Time at which serving began; null if another daemon controls the model."""
     code: str = ""
+    """Error code of the latest replica failure; empty if there is none."""
     message: str = ""
+    """Human-readable reason why the model is not fully available; otherwise empty."""
     replicas: list[ReplicaRow] = []
+    """The model's replicas, sorted by stage."""
     clients: list[ClientRow] = []
+    """The daemons that currently use the model."""
     hand_over_count: int = 0
+    """Total number of handovers since the controller started."""
     hand_overs: list[HandOverRow] = []
+    """The latest 256 changes of serving node, oldest first."""
 
 
 class FramesRequest(Request, frozen=True):
-    """How many frames may be under way, and how long one may wait. With `latest` a frame that
-    waits for room is replaced by a newer one.
-    """
+    """Flow control options for a stream of inference requests (frames)."""
 
     window: Annotated[int, Meta(ge=1, le=WINDOW_MAX)] = 8
+    """Maximum number of frames in flight, from 1 to 64."""
     latest: bool = False
+    """Whether a frame that is waiting for room in the window is dropped when a newer one
+    arrives.
+    """
     wait_s: Annotated[float, Meta(gt=0, le=86_400)] = 60.0
+    """Time without a response after which the stream fails with `time-out`."""
 
 
 class FrameAnswer(msgspec.Struct, frozen=True):
-    """One message of the answers to frames. Without a number it is the error that ends them."""
+    """One message in the response stream of an inference request: a frame's result, or a final
+    error.
+    """
 
     number: int | None
+    """Index of the frame, starting at 0; None for the error that ends the stream."""
     outputs: bytes = b""
+    """The model's output arrays, encoded with `pack_tensors`; empty on error."""
     node_name: str = ""
+    """Name of the node that processed the frame."""
     light_ms: float = 0.0
+    """Predicted round-trip light time to the replica."""
     queue_ms: float = 0.0
+    """Time that the frame waited at the replica."""
     compute_ms: float = 0.0
+    """Time that the model took to process the frame."""
     gap_ms: float | None = None
+    """Extra latency of the first response after a handover; None for other responses."""
     code: str = ""
+    """Error code if the frame was rejected or the stream failed; otherwise empty."""
     message: str = ""
+    """Human-readable description of the error; otherwise empty."""
 
 
 class EndpointRequest(Request, frozen=True):
-    """Without a port it stays where it is; `new_key` ends the old one."""
+    """Options for the OpenAI-compatible endpoint on the loopback interface."""
 
     port: Port | None = None
+    """Port to listen on. If null, the previous or default port is used if it is free, otherwise any
+    free port.
+    """
     new_key: bool = False
+    """Whether to generate a new API key, which invalidates the old one."""
 
 
 class EndpointAnswer(msgspec.Struct):
-    """What a client of OpenAI's protocol needs."""
+    """The settings that an OpenAI client library needs to use the daemon's endpoint."""
 
     base_url: str
+    """Base URL of the endpoint, such as `http://127.0.0.1:7328/v1`."""
     api_key: str
+    """Bearer token that allows inference requests and nothing else."""
 
 
 class ExposeRequest(Request, frozen=True):
-    """Targets as `[HOST:]PORT[-PORT][/udp]`, and the nodes that may reach them; all if none."""
+    """A request to change which targets other nodes may reach through tunnels that end here."""
 
     targets: list[str]
+    """The targets, each written as `[HOST:]PORT[-PORT][/udp]`."""
     nodes: list[NonEmpty] = msgspec.field(default_factory=list)
+    """The nodes that may connect to the targets; all nodes if empty."""
     remove: bool = False
+    """Whether to stop exposing the targets instead of exposing them."""
 
 
 class ExposedTarget(msgspec.Struct):
-    """What other nodes may reach through this one."""
+    """A target that other nodes may reach through tunnels that end at this node."""
 
     target: str
+    """The host and port or port range, as `[HOST:]PORT[-PORT][/udp]`."""
     nodes: list[str]
+    """Names of the nodes that may connect to the target; all nodes if empty."""
 
 
 class ForwardRequest(Request, frozen=True):
-    """Forwards as `[BIND:]PORT:NODE[:HOST]:PORT[/udp]`, a line each."""
+    """Query for forwarding local ports to other nodes, like `ssh -L`."""
 
     forwards: NonEmpty
+    """The port forwards, one per line, each written as `[BIND:]PORT:NODE[:HOST]:PORT[/udp]`."""
 
 
 class ProxyRequest(Request, frozen=True):
-    """Where the proxy listens, and the node from which hosts outside the mesh are reached."""
+    """Query for running a SOCKS5 proxy into the mesh, like `ssh -D`."""
 
     bind: NonEmpty = "127.0.0.1"
+    """Local address on which the proxy listens."""
     port: Port = 1080
+    """Local port on which the proxy listens; 0 for any free port."""
     via: str = ""
+    """The exit node through which hosts outside the mesh are reached; empty for none."""
 
 
 class TunnelReport(msgspec.Struct, frozen=True):
-    """A listener at its `address`, or the end of the connection of a client at that address."""
+    """An event of a port forward or SOCKS5 proxy."""
 
     event: Literal["listening", "closed", "failed"]
+    """`listening` when a local port has opened; `closed` or `failed` when a connection
+    has ended.
+    """
     address: str
+    """The listening address for `listening`, otherwise the client's address, as `HOST:PORT`."""
     node: str | None
+    """Id of the node at the far end of the tunnel; null if none has been determined."""
     node_name: str | None
+    """Name of the node at the far end of the tunnel; null if none has been determined."""
     target: str | None
+    """The destination at the far end, as `HOST:PORT/PROTOCOL`; null if none has been determined."""
     sent_bytes: int = 0
+    """Number of bytes that a closed connection sent into the tunnel."""
     received_bytes: int = 0
+    """Number of bytes that a closed connection received from the tunnel."""
     code: str = ""
+    """Error code if `event` is `failed`; otherwise empty."""
     message: str = ""
+    """Human-readable reason if `event` is `failed`; otherwise empty."""

@@ -1,7 +1,7 @@
-"""Where a daemon's control socket is. Imports little, for the client reads it too.
+"""Locates a daemon's control socket. Clients import this module, so it keeps its imports light.
 
-`HOME/api.sock`, unless that is longer than a socket's path may be: then a short private folder
-has it, and `HOME/api.path` says where.
+The socket is normally `HOME/api.sock`. If that path is too long for a Unix socket, the socket is
+created in a private runtime folder instead, and the file `HOME/api.path` contains its path.
 """
 
 from __future__ import annotations
@@ -16,25 +16,35 @@ from pathlib import Path
 from protocols.errors import MeshError
 
 SOCKET = "api.sock"
+"""File name of the control socket in the daemon's home."""
+
 POINTER = "api.path"
+"""Name of the file in the home that contains the socket's path, if the socket is elsewhere."""
 
 
 def fits_a_socket(path: Path) -> bool:
-    """sockaddr_un of Linux has 108 bytes, the last of them 0; macOS has 4 fewer."""
+    """Return whether a path is short enough to be the address of a Unix socket.
+
+    `sockaddr_un` holds 108 bytes on Linux and 104 on macOS, including the terminating zero.
+    """
     return len(os.fsencode(path)) < (108 if sys.platform == "linux" else 104)
 
 
 def find_socket(home: Path) -> Path:
-    """The socket of the daemon at home there, whether it runs or not."""
+    """Return the path of a home's control socket, whether or not a daemon is listening on it."""
     with contextlib.suppress(OSError):
         return Path((home / POINTER).read_text(encoding="utf-8").strip())
     return home / SOCKET
 
 
 def choose_socket(home: Path) -> Path:
-    """A path to bind: nothing is there. Only the holder of the home's lock may call this.
+    """Choose the path at which to bind the control socket, and remove any stale socket there.
 
-    Raises MeshError "bad-runtime-folder".
+    The caller must hold the home's lock.
+
+    Raises:
+        MeshError: "bad-runtime-folder" if the home's path is too long and no private folder is
+            available instead.
     """
     path = home / SOCKET
     if not fits_a_socket(path):
@@ -43,19 +53,22 @@ def choose_socket(home: Path) -> Path:
         (home / POINTER).write_text(f"{path}\n", encoding="utf-8")
     else:
         (home / POINTER).unlink(missing_ok=True)
-    path.unlink(missing_ok=True)  # left by a daemon that was killed: the lock says it is gone
+    path.unlink(missing_ok=True)  # we hold the lock, so any existing socket is stale
     return path
 
 
 def drop_socket(home: Path, path: Path) -> None:
-    """Remove what `choose_socket` led to."""
+    """Remove the control socket and the pointer file that `choose_socket` may have written."""
     for leftover in (path, home / POINTER):
         with contextlib.suppress(OSError):
             leftover.unlink(missing_ok=True)
 
 
 def _runtime_folder() -> Path:
-    """A short folder that is ours alone: in /tmp another user may have made it first."""
+    """Create and return a folder with a short path that only this user can access.
+
+    Its owner and mode are verified, because another user could have created it first in /tmp.
+    """
     runtime = os.environ.get("XDG_RUNTIME_DIR", "")
     short = runtime and fits_a_socket(Path(runtime, "x" * 32))
     folder = Path(runtime) / "meshd" if short else Path(f"/tmp/meshd-{os.getuid()}")

@@ -1,4 +1,8 @@
-"""Requests that wait: each kind has places of its own, and a client that goes frees its place."""
+"""Limits the number of concurrent long-polling and streaming requests.
+
+Each operation has its own limit. When a client disconnects, its handler is cancelled, so that the
+request no longer counts against the limit.
+"""
 
 from __future__ import annotations
 
@@ -15,27 +19,37 @@ if TYPE_CHECKING:
     from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 WAITERS_MAX = 2_048
+"""Default maximum number of clients that may block on one operation at the same time."""
+
 FOLLOWERS_MAX = 128
-"""Of all events: each event is written once for each of them."""
+"""Maximum number of clients that follow the event log. Every event is written to each of them."""
 
 FILES_SHARE = 8
-"""One kind takes at most an eighth of the file descriptors."""
+"""Divisor of the file descriptor limit: one operation's waiting clients may use an eighth of it."""
 
 
 class Waits(NamedTuple):
-    """When a GET waits, and how many may at once."""
+    """Describes when an operation's requests block, and how many may do so at the same time."""
 
     parameter: str = ""
-    """Of the query: the request waits if it is "yes" or above 0. Without one it always does."""
+    """The query parameter that makes a request block if it is "yes" or greater than 0.
+
+    If empty, every request blocks.
+    """
     places: int = WAITERS_MAX
+    """Maximum number of requests that may block at the same time."""
 
     def applies_to(self, request: Request) -> bool:
+        """Return whether this request may block, and so counts against the limit."""
         value = request.query_params.get(self.parameter, "") if self.parameter else "yes"
         return value.strip("0.") not in ("", "no")
 
 
 class WaitingRoom:
-    """The middleware of one operation."""
+    """ASGI middleware that limits the number of blocked requests of one operation.
+
+    Requests over the limit are rejected with "watchers-full".
+    """
 
     def __init__(self, app: ASGIApp, waits: Waits) -> None:
         self._app = app
@@ -48,7 +62,7 @@ class WaitingRoom:
         if not self._waits.applies_to(request):
             return await self._app(scope, receive, send)
         if self._taken >= self._places:
-            message = f"{self._places:,} clients wait with such a request already; end one of them"
+            message = f"{self._places:,} requests of this kind are already waiting; close one"
             answer = await error_response(request, MeshError("watchers-full", message))
             return await answer(scope, receive, send)
         self._taken += 1
@@ -58,6 +72,7 @@ class WaitingRoom:
             self._taken -= 1
 
     async def _answer_unless_gone(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Run the handler with an empty request body, and cancel it if the client disconnects."""
         first: list[Message] = [{"type": "http.request"}]
 
         async def no_body() -> Message:
@@ -75,7 +90,7 @@ class WaitingRoom:
         async def watch() -> None:
             while (await receive())["type"] != "http.disconnect":
                 pass
-            if not ending.is_set():  # the server reports the end of an answer as a disconnect too
+            if not ending.is_set():  # a completed response is also reported as a disconnect
                 nursery.cancel_scope.cancel()
 
         async with trio.open_nursery() as nursery:

@@ -1,20 +1,20 @@
-"""Programs on the mesh: `Mesh` in plain blocking calls, `AsyncMesh` the same for trio.
+"""The Python client for meshd. `Mesh` has blocking calls, and `AsyncMesh` wraps them for trio.
 
     from meshd.client import Job, Mesh
 
-    mesh = Mesh()                        # the daemon of MESHD_HOME, as the command line finds it
-    mesh.send("bob", b"hello")           # returns when bob's daemon has it on its disk
-    for letter in mesh.receive():        # waits; each is forgotten once the next is asked for
+    mesh = Mesh()                        # uses the daemon in MESHD_HOME, as the command line does
+    mesh.send("bob", b"hello")           # returns once the letter is on bob's disk
+    for letter in mesh.receive():        # blocks; the next iteration acknowledges the letter
         print(letter.name, letter.body)
 
     job = mesh.submit(Job(kind="wasm", model="count.wasm", input="text.txt", shards=8))
     if mesh.wait(job)["status"] == "completed":
-        counts = mesh.result(job)        # bytes, a piece of text each
+        counts = mesh.result(job)        # the output of each shard, as bytes
 
-    for answer in mesh.infer("digits", frames):  # a served model; in order, none is lost
+    for answer in mesh.infer("digits", frames):  # one answer for each frame, in order
         print(answer.node, answer.outputs)
 
-Refusals are `protocols.errors.MeshError`, with a code and what to do.
+Failed requests raise `protocols.errors.MeshError`, which has a stable `code` and a `message`.
 """
 
 from meshd.client.aio import AsyncMesh

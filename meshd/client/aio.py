@@ -1,4 +1,4 @@
-"""`Mesh` for trio. Each call waits in a thread, which a cancellation abandons."""
+"""The asynchronous client for trio, which runs each call of `Mesh` in a worker thread."""
 
 from __future__ import annotations
 
@@ -29,48 +29,150 @@ T = TypeVar("T")
 
 
 class AsyncMesh:
-    """The calls of `Mesh`, awaited."""
+    """An asynchronous version of `Mesh` for trio.
+
+    Each call runs in a worker thread. Cancelling a call abandons that thread but does not undo the
+    request: a job may still be submitted, or a letter sent. `Mesh.logs`, `Mesh.read` and
+    `Mesh.take` have no counterpart here, and `receive` has no `wait_s`. Every method can raise the
+    connection errors that `Mesh` lists.
+
+    Args:
+        home: The daemon's home folder; if None, the daemon is found as `Mesh` finds it.
+    """
 
     def __init__(self, home: Path | None = None) -> None:
         self._mesh = Mesh(home)
 
     async def status(self) -> dict[str, Any]:
+        """Return the daemon's identity, health and load, as a `DaemonStatus` record."""
         return await self._run(self._mesh.status)
 
     async def nodes(self) -> list[dict[str, Any]]:
+        """Return all nodes that the daemon knows as `KnownNode` records, sorted by name."""
         return await self._run(self._mesh.nodes)
 
     async def submit(self, job: Job | Path, **options: Any) -> str:
-        """As `Mesh.submit`."""
+        """Submit a job and return its id, without waiting for it to finish.
+
+        Args:
+            job: A `Job`, or the path of a job file.
+            **options: The `id`, `folder` and `split` arguments of `Mesh.submit`.
+
+        Raises:
+            MeshError: "bad-job-file" if the job is invalid, "job-exists" if a different job has
+                this id, "no-candidates" if no node can run it, or another error of `Mesh.submit`.
+        """
         return await self._run(partial(self._mesh.submit, job, **options))
 
     async def job(self, id: str) -> dict[str, Any]:
+        """Return the status of a job and of each of its shards, as a `JobDetail` record.
+
+        Args:
+            id: The job's id, or a prefix of it.
+
+        Raises:
+            MeshError: "unknown-job" or "ambiguous-job" if `id` matches no job or several.
+        """
         return await self._run(partial(self._mesh.job, id))
 
     async def wait(self, id: str) -> dict[str, Any]:
+        """Wait until a job has ended, and return its final `JobSummary` record.
+
+        A failed job does not raise: check the "status" key of the result.
+
+        Args:
+            id: The job's id, or a prefix of it.
+
+        Raises:
+            MeshError: "unknown-job" or "ambiguous-job" if `id` matches no job or several,
+                "daemon-gone" if the daemon stops first, or another error of `Mesh.wait`.
+        """
         return await self._run(partial(self._mesh.wait, id))
 
     async def result(self, id: str) -> list[bytes]:
+        """Return the output of each shard of a completed job, in shard order.
+
+        Args:
+            id: The job's id, or a prefix of it.
+
+        Raises:
+            MeshError: "not-finished" if outputs are still missing, "job-failed" if the job failed
+                or was cancelled, "result-elsewhere" if the results go to another node, or another
+                error of `Mesh.result`.
+        """
         return await self._run(partial(self._mesh.result, id))
 
     async def run(self, job: Job | Path, **options: Any) -> list[bytes]:
-        """As `Mesh.run`."""
+        """Submit a job, wait for it to finish and return the output of each shard, in order.
+
+        Args:
+            job: A `Job`, or the path of a job file.
+            **options: The `id`, `folder` and `split` arguments of `Mesh.run`.
+
+        Raises:
+            MeshError: "job-failed" if the job fails or is cancelled, or any other error of
+                `Mesh.submit` and `Mesh.result`.
+        """
         return await self._run(partial(self._mesh.run, job, **options))
 
     async def partial_result(self, id: str) -> dict[int, bytes | None]:
+        """Return a job's outputs so far by shard index, with None for each missing one.
+
+        Args:
+            id: The job's id, or a prefix of it.
+
+        Raises:
+            MeshError: "unknown-job" if there is no such job, "result-elsewhere" if the results go
+                to another node, or another error of `Mesh.partial_result`.
+        """
         return await self._run(partial(self._mesh.partial_result, id))
 
     async def cancel(self, id: str) -> dict[str, Any]:
+        """Cancel a running job and return its `JobSummary` record.
+
+        Args:
+            id: The job's id, or a prefix of it.
+
+        Raises:
+            MeshError: "unknown-job" or "ambiguous-job" if `id` matches no job or several,
+                "not-running" if the job has ended, or "not-leading" if another node coordinates it.
+        """
         return await self._run(partial(self._mesh.cancel, id))
 
     async def send(self, node: str, body: bytes, **options: Any) -> str:
-        """As `Mesh.send`."""
+        """Send a letter (a durable message) and return its id, by default once it is delivered.
+
+        Args:
+            node: Name, site or id of the receiving node.
+            body: The content of the letter.
+            **options: The `port`, `stream`, `lifetime_s`, `wait` and `warn` arguments of
+                `Mesh.send`.
+
+        Raises:
+            MeshError: "unknown-node" if no such node is known, "expired" if the letter is not
+                delivered within its lifetime, or another error of `Mesh.send`.
+        """
         return await self._run(partial(self._mesh.send, node, body, **options))
 
     async def receive(self, port: str = INBOX) -> AsyncIterator[Letter]:
-        """As `Mesh.receive`, for ever."""
+        """Iterate over incoming letters forever. Use a trio cancel scope to stop waiting.
+
+        A letter is acknowledged and deleted only when the caller requests the next one; otherwise
+        it returns to the mailbox.
+
+        Args:
+            port: Name of the mailbox queue to read.
+
+        Yields:
+            Each `Letter` that arrives at the port and that no other reader has claimed.
+
+        Raises:
+            MeshError: "bad-request" if `port` is invalid, or "watchers-full" if too many clients
+                are already waiting for letters.
+        """
         while True:
-            # An abandoned thread drops this with its last reference, and a letter goes back.
+            # Once the list is cleared, an abandoned thread holds the generator's last reference.
+            # When the thread ends, the generator closes and its letter returns to the mailbox.
             letters = [self._mesh.receive(port, ASK_S)]
             try:
                 while (letter := await self._run(partial(_next, letters))) is not None:
@@ -87,7 +189,23 @@ class AsyncMesh:
         latest: bool = False,
         wait_s: float = 60.0,
     ) -> AsyncGenerator[Answer]:
-        """As `Mesh.infer`. Frames that are not asynchronous are read in a thread."""
+        """Stream inputs (frames) to a served ONNX model and iterate over its answers.
+
+        Args:
+            model: Name of the served model.
+            frames: The inputs, each an array or a dict of arrays. An asynchronous iterable is read
+                in trio, an ordinary one in a background thread.
+            window: Maximum number of frames in flight; by default 8, or 1 with `latest`.
+            latest: Whether a waiting frame is dropped when a newer one arrives.
+            wait_s: Time in seconds without an answer after which the stream fails.
+
+        Yields:
+            An `Answer` for each frame that was not dropped by `latest`, in input order.
+
+        Raises:
+            MeshError: "unknown-model" if no such model is served, "time-out" after `wait_s` without
+                an answer, or another error of `Mesh.infer`.
+        """
         import trio
 
         ended = trio.Event()
@@ -103,9 +221,9 @@ class AsyncMesh:
                 ended.set()
 
     async def _run(self, ask: Callable[[], T]) -> T:
-        import trio  # here, as blocking programs must start without it
+        import trio  # imported lazily, so that blocking programs do not load trio
 
-        own = trio.CapacityLimiter(1)  # 40 readers would take all threads of trio's limiter
+        own = trio.CapacityLimiter(1)  # 40 blocked readers would exhaust trio's default limiter
         return await trio.to_thread.run_sync(ask, abandon_on_cancel=True, limiter=own)  # type: ignore[call-arg]
 
 
@@ -116,7 +234,11 @@ def _next(letters: list[Generator[Letter]]) -> Letter | None:
 def _from_trio(
     frames: AsyncIterable[Any], ended: trio.Event, token: trio.lowlevel.TrioToken
 ) -> Iterator[Any]:
-    """For another thread: each frame is awaited in trio, until they or the answers have ended."""
+    """Wrap an asynchronous iterable of frames as a blocking iterator for another thread.
+
+    Each frame is awaited in the trio run that `token` identifies. Iteration stops when the frames
+    are exhausted or `ended` is set.
+    """
     import trio
 
     source = aiter(frames)

@@ -1,7 +1,7 @@
-"""Requests to the daemon of a home, over its control socket, or to one that shares its API.
+"""The low-level HTTP client for a daemon's control API, over its Unix socket or over TCP.
 
-The standard library's HTTP, for it loads in 20 ms: httpx, which loads trio too, takes 150 ms, as
-long as all else a command does.
+It uses the standard library's `http.client`, which imports in 20 ms. Importing httpx, which also
+loads trio, takes 150 ms: as long as everything else that a command does.
 """
 
 from __future__ import annotations
@@ -29,25 +29,42 @@ from protocols.cid import Hasher, cid_of
 from protocols.errors import InputError, MeshError, NotFound
 
 TURN_S = 0.05
+"""Delay between connection attempts while the control socket's listen backlog is full."""
+
 REFUSED_S = 3.0
-"""On macOS the socket of a killed daemon and that of a crowded one look the same."""
+"""Time for which a refused connection is retried on macOS.
+
+macOS reports a full listen backlog and the stale socket of a killed daemon with the same error.
+"""
 
 ANSWER_S = 180.0
-"""The longest answer: a plan of a large sky is built first."""
+"""Default response timeout. It allows for building the contact plan of a large constellation."""
 
 CHUNK_BYTES = 1 << 18
+"""Size of the chunks in which request and response bodies are streamed."""
 
 DAEMON_VARIABLE = "MESHD_DAEMON"
-"""HOST:PORT of a daemon that shares its API (`meshd up --api`), instead of a home."""
+"""Environment variable with the HOST:PORT of a daemon's shared API (`meshd up --api`)."""
 
 CAPABILITY_VARIABLE = "MESHD_CAPABILITY"
-"""The capability for it (`meshd operator admit read`)."""
+"""Environment variable with the access token for a shared API (`meshd operator admit read`)."""
 
 _KINDS: dict[int, type[MeshError]] = {404: NotFound, 400: InputError, 413: InputError}
+"""The exception class for each HTTP error status. Other statuses raise a plain `MeshError`."""
 
 
 class Client:
-    """Asks one daemon. Refusals come back as the MeshError they were."""
+    """An HTTP client for one daemon, which opens a new connection for each request.
+
+    An error response is raised as a `MeshError` with the daemon's code and message: `NotFound` for
+    status 404, and `InputError` for 400 and 413. Connection failures raise `MeshError` with the
+    code "no-daemon", "daemon-unreachable", "daemon-gone" or "time-out".
+
+    Args:
+        home: The daemon's home folder. If None, the client uses `$MESHD_DAEMON` if that is set,
+            otherwise the default home.
+        answer_s: Timeout in seconds for responses. It does not apply to event streams.
+    """
 
     def __init__(self, home: Path | None, answer_s: float = ANSWER_S) -> None:
         self._answer_s = answer_s
@@ -56,21 +73,38 @@ class Client:
         self._place = self.remote or str(self.home)
 
     def get(self, path: str, query: Mapping[str, str | None] | None = None) -> Any:
+        """Send a GET request and return the decoded JSON. Query values of None are omitted."""
         given = {name: value for name, value in (query or {}).items() if value is not None}
         return self._json("GET", f"{path}?{urlencode(given)}" if given else path, None)
 
     def post(self, path: str, **body: Any) -> Any:
+        """Send a POST request with the keyword arguments as its JSON body; return the
+        decoded JSON.
+        """
         return self._json("POST", path, msgspec.json.encode(body))
 
     def post_bytes(self, path: str, query: dict[str, str], body: bytes) -> Any:
+        """Send a POST request with a query and a raw body, and return the decoded JSON."""
         return self._json("POST", f"{path}?{urlencode(query)}", body)
 
     def put_blob(self, data: bytes | Iterable[bytes]) -> str:
-        """Give the daemon a blob, whole or as it is read; its cid."""
+        """Upload a blob, given as bytes or as an iterable of chunks, and return its CID.
+
+        Raises:
+            MeshError: "blob-too-large", "store-full" or "disk-full" if the blob does not fit.
+        """
         return str(self._json("PUT", "/v1/blobs", data)["cid"])
 
     def put_file(self, file: BinaryIO) -> dict[str, Any]:
-        """The same for the rest of an open file; its cid and bytes. One too large is not sent."""
+        """Upload an open file as a blob, from its current position to its end.
+
+        Returns:
+            A dict with the blob's "cid" and its size in "bytes".
+
+        Raises:
+            MeshError: "blob-too-large", "store-full" or "disk-full" if the blob does not fit. The
+                size of a seekable file is checked before anything is sent.
+        """
         if file.seekable():
             begin = file.tell()
             end = file.seek(0, os.SEEK_END)
@@ -81,27 +115,46 @@ class Client:
         return dict(self._json("PUT", "/v1/blobs", iter(lambda: file.read(CHUNK_BYTES), b"")))
 
     def blob(self, cid: str) -> bytes:
+        """Download a whole blob by its CID and return its verified bytes.
+
+        Raises:
+            MeshError: "blob-missing" if the daemon lacks the blob, or "hash-mismatch".
+        """
         return b"".join(self.blob_chunks(cid))
 
     def outputs(self, job: str, *, partial: bool = False) -> list[dict[str, Any]]:
-        """A row for each result of a job."""
+        """Return a `JobOutput` record for each output of a job, with small outputs embedded.
+
+        Args:
+            job: The job's id, or a prefix of it.
+            partial: Whether to list the outputs even if some are missing.
+
+        Raises:
+            MeshError: "unknown-job", "result-elsewhere", "not-finished" or "job-failed".
+        """
         path = job_path(job, "/result")
         query = {"partial": "yes" if partial else None}
         try:
             return list(self.get(path, query | {"data": "yes"}))
-        except InputError:  # a daemon of release 0.1.0
+        except InputError:  # release 0.1.0 has no `data` parameter
             return list(self.get(path, query))
 
     def output(self, row: dict[str, Any]) -> bytes:
+        """Return the bytes of the job output that a record from `outputs` describes."""
         return b"".join(self.output_chunks(row))
 
     def output_chunks(self, row: dict[str, Any]) -> Iterable[bytes]:
-        """The bytes of such a row; a small one has them."""
+        """Return a job output as chunks, downloading it unless it is embedded in its record."""
         data = b64decode(row.get("data", ""))
         return [data] if cid_of(data) == row["cid"] else self.blob_chunks(row["cid"])
 
     def blob_chunks(self, cid: str) -> Generator[bytes]:
-        """A blob as it comes; at its end, MeshError "hash-mismatch" if it was another."""
+        """Stream a blob from the daemon in chunks, and verify its hash at the end.
+
+        Raises:
+            NotFound: "blob-missing" if the daemon does not have the blob.
+            MeshError: "hash-mismatch", after the last chunk, if the data does not match `cid`.
+        """
         hasher = Hasher()
         with self._ask("GET", f"/v1/blobs/{quote(cid, safe='')}", None, self._answer_s) as response:
             while chunk := response.read(CHUNK_BYTES):
@@ -110,23 +163,23 @@ class Client:
             if response.length:
                 raise ConnectionError(f"{response.length:,} bytes of {cid} are missing")
         if hasher.cid() != cid:
-            message = f"the blob {cid} came damaged or cut short; check the disk of {self._place}"
+            message = f"the blob {cid} is corrupt or truncated; check the disk of {self._place}"
             raise MeshError("hash-mismatch", message)
 
     def lines(self, path: str) -> Iterator[Any]:
-        """The objects of an NDJSON stream, as they come."""
+        """Send a GET request and yield each object of its NDJSON response as it arrives."""
         with self._ask("GET", path, None, None) as response:
             while line := response.readline():
                 yield msgspec.json.decode(line)
 
     def lines_of(self, path: str, **body: Any) -> Generator[Any]:
-        """The objects of an NDJSON stream that is asked for with a body."""
+        """Send a POST request with a JSON body and yield each object of its NDJSON response."""
         with self._ask("POST", path, msgspec.json.encode(body), None) as response:
             while line := response.readline():
                 yield msgspec.json.decode(line)
 
     def server_events(self, path: str, **body: Any) -> Iterator[bytes]:
-        """The data of server-sent events, as they come."""
+        """Send a POST request with a JSON body and yield the data of each server-sent event."""
         with self._ask("POST", path, msgspec.json.encode(body), None) as response:
             while line := response.readline():
                 if line.startswith(b"data: "):
@@ -134,9 +187,10 @@ class Client:
 
     @contextmanager
     def duplex(self, path: str) -> Iterator[DuplexRequest]:
-        """A POST whose answer is read while its body is written.
+        """Open a full-duplex POST request, whose response can be read while its body is written.
 
-        It is asked without a body first, since a refusal waits for the end of the body.
+        The request is first sent with an empty body to surface errors, because the daemon sends an
+        error response only after the body has ended.
         """
         self.request("POST", path, b"")
         connection, headers = self._connection(None)
@@ -145,17 +199,21 @@ class Client:
                 connection.request("POST", path, None, headers | {"Transfer-Encoding": "chunked"})
                 request = DuplexRequest(connection.sock, connection.getresponse())
             except (HTTPException, OSError):
-                raise MeshError("daemon-gone", f"the daemon at {self._place} broke off") from None
+                message = f"lost the connection to the daemon at {self._place}"
+                raise MeshError("daemon-gone", message) from None
             try:
                 yield request
             finally:
-                with suppress(OSError):  # wakes the threads that wait on it
+                with suppress(OSError):  # wakes any thread that is blocked on the socket
                     connection.sock.shutdown(socket.SHUT_RDWR)
 
     def _json(self, method: str, path: str, body: bytes | Iterable[bytes] | None) -> Any:
         return msgspec.json.decode(self.request(method, path, body))
 
     def request(self, method: str, path: str, body: bytes | Iterable[bytes] | None) -> bytes:
+        """Send a request with a raw body, which may be chunks or None, and return the response
+        body.
+        """
         with self._ask(method, path, body, self._answer_s) as response:
             return response.read()
 
@@ -163,7 +221,7 @@ class Client:
     def _ask(
         self, method: str, path: str, body: bytes | Iterable[bytes] | None, answer_s: float | None
     ) -> Iterator[HTTPResponse]:
-        """One request; its answer is to be read within the context."""
+        """Send one request and yield its response, which must be read inside the `with` block."""
         connection, headers = self._connection(answer_s)
         try:
             connection.connect()
@@ -173,7 +231,7 @@ class Client:
             message = f"cannot reach the daemon at {self._place}: {error.strerror or error}"
             raise MeshError("daemon-unreachable", message) from None
         try:
-            with suppress(BrokenPipeError):  # it has refused without reading all, or is gone
+            with suppress(BrokenPipeError):  # an early error response, or a dead daemon
                 connection.request(method, path, body, headers)
             response = connection.getresponse()
             if response.status >= 400:
@@ -183,21 +241,22 @@ class Client:
             message = f"the daemon at {self._place} did not answer within {self._answer_s:g} s"
             raise MeshError("time-out", message) from None
         except (HTTPException, ConnectionError) as error:
-            message = f"the daemon at {self._place} broke off: {error or type(error).__name__}"
+            reason = error or type(error).__name__
+            message = f"lost the connection to the daemon at {self._place}: {reason}"
             raise MeshError("daemon-gone", message) from None
         finally:
             connection.close()
 
     def _connection(self, answer_s: float | None) -> tuple[HTTPConnection, dict[str, str]]:
-        """Not connected yet; and the headers of each request."""
+        """Return a connection that is not open yet, and the headers to send with its request."""
         if not self.remote:
             path = find_socket(self.home)
-            if not fits_a_socket(path):  # a daemon would have left the name of a shorter one
+            if not fits_a_socket(path):  # a running daemon would have written `api.path`
                 raise self._no_daemon()
             return _Connection(path, answer_s), {}
         host, _, port = self.remote.rpartition(":")
         if not host or not port.isdecimal():
-            raise InputError("bad-config", f"{DAEMON_VARIABLE}={self.remote} is no HOST:PORT")
+            raise InputError("bad-config", f"{DAEMON_VARIABLE}={self.remote} is not HOST:PORT")
         capability = for_header(os.environ.get(CAPABILITY_VARIABLE, ""), CAPABILITY_VARIABLE)
         shown = {"Authorization": f"Bearer {capability}"}
         return HTTPConnection(host.strip("[]"), int(port), timeout=answer_s), shown
@@ -214,14 +273,18 @@ class Client:
 
 
 class DuplexRequest:
-    """One thread may write while another reads."""
+    """An open full-duplex HTTP request. One thread may write to it while another reads."""
 
     def __init__(self, channel: socket.socket, response: HTTPResponse) -> None:
         self._channel = channel
         self._response = response
 
     def write(self, data: bytes) -> bool:
-        """Nothing ends the body. False if the daemon no longer reads: `read` says why."""
+        """Send one chunk of the request body. Empty `data` ends the body.
+
+        Returns:
+            False if the daemon has stopped reading, in which case `read` reports the reason.
+        """
         try:
             self._channel.sendall(b"%x\r\n%s\r\n" % (len(data), data))
         except OSError:
@@ -229,17 +292,22 @@ class DuplexRequest:
         return True
 
     def read(self) -> bytes:
-        """Nothing at the end. Raises MeshError "daemon-gone", or a refusal."""
+        """Return the next bytes of the response, or empty bytes at its end.
+
+        Raises:
+            MeshError: "daemon-gone" if the connection breaks, or the daemon's error response.
+        """
         try:
             if self._response.status >= 400:
                 raise _refusal(self._response)
             return self._response.read1(CHUNK_BYTES)
-        except (HTTPException, OSError, ValueError, AttributeError):  # the last two: closed here
-            raise MeshError("daemon-gone", "the daemon broke off its answers") from None
+        # http.client raises ValueError or AttributeError if another thread closed the response.
+        except (HTTPException, OSError, ValueError, AttributeError):
+            raise MeshError("daemon-gone", "lost the connection to the daemon") from None
 
 
 class _Connection(HTTPConnection):
-    """HTTP over a Unix socket."""
+    """An `HTTPConnection` that connects to a Unix socket."""
 
     def __init__(self, path: Path, answer_s: float | None) -> None:
         super().__init__("meshd", blocksize=CHUNK_BYTES)
@@ -247,7 +315,7 @@ class _Connection(HTTPConnection):
         self._answer_s = answer_s
 
     def connect(self) -> None:
-        """Wait for a turn while the socket's queue is full, which macOS reports as a refusal."""
+        """Connect, retrying while the listen backlog is full (which macOS reports as a refusal)."""
         began = time.monotonic()
         while True:
             self.sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -256,11 +324,12 @@ class _Connection(HTTPConnection):
                 return self.sock.connect(str(self._path))
             except OSError as error:
                 self.sock.close()
-                if time.monotonic() - began >= self._patience_s(error):
+                if time.monotonic() - began >= self._retry_for_s(error):
                     raise
             time.sleep(TURN_S)
 
-    def _patience_s(self, error: OSError) -> float:
+    def _retry_for_s(self, error: OSError) -> float:
+        """Return the number of seconds for which to retry connecting after this error."""
         if isinstance(error, BlockingIOError):
             return self._answer_s or ANSWER_S
         may_be_full = sys.platform == "darwin" and isinstance(error, ConnectionRefusedError)
@@ -268,15 +337,17 @@ class _Connection(HTTPConnection):
 
 
 def job_path(job: str, more: str = "") -> str:
+    """Return the API path of a job, followed by the suffix `more`."""
     return f"/v1/jobs/{quote(job, safe='') or '-'}{more}"
 
 
 def served_path(model: str) -> str:
-    """Without its owner at the hub."""
+    """Return the API path of a served model, dropping any `owner/` prefix of a model hub name."""
     return f"/v1/served/{quote(model.rpartition('/')[2], safe='') or '-'}"
 
 
 def _refusal(response: HTTPResponse) -> MeshError:
+    """Convert an HTTP error response into the `MeshError` that it describes."""
     try:
         error = msgspec.json.decode(response.read())["error"]
         code = str(error["code"])

@@ -1,4 +1,4 @@
-"""Frames to a served model, and its answers in their order."""
+"""The client side of streaming inference: sends frames to a served model and reads its answers."""
 
 from __future__ import annotations
 
@@ -26,39 +26,59 @@ _answers = msgspec.msgpack.Decoder(FrameAnswer)
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """What a model has made of the frame with this `number`, counted from 0. Times are real."""
+    """A served model's response to one input frame. Durations are in real time, not
+    mission time.
+    """
 
     number: int
+    """Index of the frame in the input, starting at 0."""
     node: str
-    """The name of the node that has answered."""
+    """Name of the node that processed the frame."""
     skipped: int
-    """Frames before it that newer ones have replaced."""
+    """Number of frames directly before this one that were dropped in favour of newer ones."""
     round_trip_ms: float
+    """Time from sending the frame to receiving this answer, as measured by the client."""
     light_ms: float
-    """There and back, as predicted."""
+    """Predicted round-trip light time to the replica."""
     queue_ms: float
+    """Time that the frame waited at the replica."""
     compute_ms: float
+    """Time that the model took to process the frame."""
     gap_ms: float | None
-    """Of the first answer after a hand-over: how much longer it took than the one before."""
+    """Extra latency of the first answer after a handover, compared with the previous answer.
+
+    None for all other answers.
+    """
     error: MeshError | None
-    """Why this frame was refused: "over-quota", "replica-busy" or "bad-input". Others go on."""
+    """The reason why this frame was rejected, or None if it was processed.
+
+    The code is "over-quota", "replica-busy" or "bad-input". Later frames are not affected.
+    """
     _outputs: dict[str, Array]
 
     @property
     def outputs(self) -> dict[str, Array]:
-        """By name. Raises `error`, if there is one."""
+        """The model's output arrays, by output name.
+
+        Raises:
+            MeshError: The answer's `error`, if the frame was rejected.
+        """
         if self.error is not None:
             raise self.error
         return self._outputs
 
     @property
     def overhead_ms(self) -> float:
-        """What is neither light nor the model."""
+        """The part of the round-trip time that was spent neither on light time nor in the model."""
         return self.round_trip_ms - self.light_ms - self.compute_ms
 
 
 class FrameChannel:
-    """A thread sends the frames; `answers` reads. `close` ends both, from any thread."""
+    """A full-duplex inference stream to a served model.
+
+    A background thread sends the frames while the caller iterates over `answers`. Any thread may
+    call `close` to stop both directions.
+    """
 
     def __init__(self, client: Client, window: int, latest: bool) -> None:
         self._client = client
@@ -71,18 +91,34 @@ class FrameChannel:
         self._stack = ExitStack()
 
     def open(self, model: str, frames: Iterable[Any], wait_s: float) -> None:
+        """Connect to a served model and start sending `frames` in a background thread.
+
+        Args:
+            model: Name of the served model.
+            frames: The inputs, each an array or a dict of arrays by input name.
+            wait_s: Time in seconds without an answer after which the stream fails.
+
+        Raises:
+            MeshError: "unknown-model" if no such model is served, or "wrong-kind" for a chat model.
+        """
         query = urlencode({"window": self._window, "latest": self._latest, "wait_s": wait_s})
         path = f"{served_path(model)}/frames?{query}"
         self._duplex = self._stack.enter_context(self._client.duplex(path))
         threading.Thread(target=self._send, args=(frames,), daemon=True).start()
 
     def close(self) -> None:
+        """Stop sending frames and close the connection. This is safe to call from any thread."""
         self._is_closed = True
         self._room.release()
         self._stack.close()
 
     def answers(self) -> Iterator[Answer]:
-        """Raises what ended the stream, or what the source of the frames has raised."""
+        """Iterate over the model's answers in frame order, until all frames have been answered.
+
+        Raises:
+            MeshError: The error that ended the stream, such as "time-out" or "not-running".
+            Exception: Any exception that the iterable of frames raised.
+        """
         reader = DelimitedReader(MESSAGE_BYTES_MAX)
         while data := self._duplex.read():
             arrived = time.perf_counter()
@@ -112,7 +148,7 @@ class FrameChannel:
         )
 
     def _send(self, frames: Iterable[Any]) -> None:
-        """A frame is taken from its source only when there is room for it."""
+        """Send the frames, reading the next one only when the window has room (unless `latest`)."""
         try:
             self._wait_for_room()
             for number, frame in enumerate(frames):
@@ -123,7 +159,7 @@ class FrameChannel:
                 self._wait_for_room()
                 if self._is_closed:
                     return
-        except Exception as error:  # noqa: BLE001 - the reader raises it, in the caller's thread
+        except Exception as error:  # noqa: BLE001 - `answers` re-raises it in the caller's thread
             self._failure = error
         self._duplex.write(b"")
 

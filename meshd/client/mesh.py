@@ -1,4 +1,4 @@
-"""The mesh for a program: jobs and letters through its daemon, in blocking calls."""
+"""The blocking client, through which a program runs jobs, queries models and exchanges letters."""
 
 from __future__ import annotations
 
@@ -27,46 +27,80 @@ if TYPE_CHECKING:
     from meshd.client.inference import Answer, FrameChannel
 
 ASK_S = 60.0
-"""How long one request waits at the daemon before it is asked again."""
+"""Maximum duration of one long-polling request, after which the client sends a new one."""
 
 RECEIPT_ASK_S = 2.0
-"""The same for a receipt at first, so that a refusal is reported soon; then it doubles."""
+"""Duration of the first long poll for a letter's delivery receipt.
+
+The first poll is short so that a refusal is reported promptly. Each later poll is twice as long, up
+to `ASK_S`.
+"""
 
 _log = logging.getLogger("meshd")
 
 _REFUSALS = {
-    "port-full": "that port is full of unread letters: is its name right, and is it read?",
-    "share-full": "its mailbox is full of unread letters of this node",
+    "port-full": "that port is full of unread letters; check its name and that a program reads it",
+    "share-full": "its mailbox is full of unread letters from this node",
     "mailbox-full": "its mailbox is full",
     "disk-full": "its disk is full",
     "store-locked": "another program has locked its store",
 }
+"""Explanations of the codes with which a receiver temporarily refuses a letter."""
 
 
 @dataclass(frozen=True, slots=True)
 class Letter:
-    """A letter that was read. `node` is the id of its sender, `name` what people call that."""
+    """A received letter: a durable message from a program on some node."""
 
     number: int
+    """The letter's number in the local mailbox, which `Mesh.take` uses to acknowledge it."""
     node: str
+    """Id of the sending node."""
     name: str
+    """Human-readable name of the sending node."""
     port: str
+    """Name of the mailbox queue that the letter was sent to."""
     stream: str
+    """The ordering key that the sender chose; empty if there is none."""
     arrived_at: str
-    """ISO 8601, UTC, of mission time."""
+    """Time of arrival on the mission clock, in ISO 8601 (UTC)."""
     body: bytes
+    """The content of the letter."""
 
 
 class Mesh:
-    """The mesh as one daemon sees it. Safe to use from several threads: it keeps no connection."""
+    """A blocking client that uses the mesh through one daemon.
+
+    An instance is thread-safe, because each call opens its own connection. Methods that take the id
+    of an existing job also accept an unambiguous prefix of it. The records that methods return as
+    dicts are described in docs/reference/http-api.md.
+
+    Besides the errors that it lists, any method can raise `MeshError` with one of these codes:
+    "no-daemon" if no daemon is running, "daemon-unreachable" if connecting fails, "daemon-gone" if
+    the connection breaks, or "time-out" if the daemon does not respond.
+
+    Args:
+        home: The daemon's home folder. If None, the client uses the shared API at `$MESHD_DAEMON`
+            if that is set, otherwise the daemon in `$MESHD_HOME` or in the default home.
+    """
 
     def __init__(self, home: Path | None = None) -> None:
         self._client = Client(home)
 
     def status(self) -> dict[str, Any]:
+        """Return the daemon's identity, health and load, as a `DaemonStatus` record.
+
+        The dict has keys such as "id", "name", "peers" and "problems", like the output of `meshd
+        status --json`.
+        """
         return dict(self._client.get("/v1/status"))
 
     def nodes(self) -> list[dict[str, Any]]:
+        """Return all nodes that the daemon knows, including itself, sorted by name.
+
+        Each dict is a `KnownNode` record, with keys such as "node" (the id), "name", "state" and
+        "slots".
+        """
         return list(self._client.get("/v1/nodes"))
 
     # --- jobs -----------------------------------------------------------------------------------
@@ -74,12 +108,27 @@ class Mesh:
     def submit(
         self, job: Job | Path, id: str | None = None, folder: Path | None = None, split: int = 1
     ) -> str:
-        """Hand a job to the mesh; its id. The same id with the same job again is that job.
+        """Submit a job and return its id, without waiting for it to finish.
 
-        `split` cuts its model into so many stages, each on the node that suits it.
+        The job's files are uploaded to the daemon first. Warnings go to the "meshd" logger.
 
-        A `Job` names its files from `folder`, or from where the program runs; a job file, from
-        where it lies. Raises InputError "bad-job-file" with every fault, or why it was refused.
+        Args:
+            job: A `Job`, or the path of a job file.
+            id: Makes the call idempotent: submitting the same job with the same id returns the
+                existing job. Random by default.
+            folder: The folder that the paths in a `Job` are relative to; the working directory by
+                default. Paths in a job file are always relative to that file.
+            split: Number of pipeline stages into which the job's ONNX model is split. Each stage
+                can run on a different node.
+
+        Raises:
+            InputError: "bad-job-file" or "bad-job" if the job is invalid (the message lists every
+                error), "missing-file" if it names a file that does not exist, or "bad-job-id" if
+                `id` is malformed.
+            NotFound: "unknown-node" or "unknown-operator" if the job names an unknown one.
+            MeshError: "job-exists" if a different job has this id, "no-candidates" if no known node
+                can run the job, "book-full" if the daemon has too many running jobs, or
+                "store-full" if it has no room for the files.
         """
         accepted = submit_job(self._client, _built(job, folder, split), id)
         for warning in accepted.get("warnings", ()):
@@ -89,7 +138,24 @@ class Mesh:
     def run(
         self, job: Job | Path, id: str | None = None, folder: Path | None = None, split: int = 1
     ) -> list[bytes]:
-        """`submit`, `wait` and `result` in one request. Raises as they do."""
+        """Submit a job, wait for it to finish and return its outputs.
+
+        This is equivalent to `submit`, `wait` and `result`, but usually takes a single request.
+
+        Args:
+            job: A `Job`, or the path of a job file.
+            id: The job's id, which makes the call idempotent. Random by default.
+            folder: The folder that the paths in a `Job` are relative to; the working directory by
+                default.
+            split: Number of pipeline stages into which the job's ONNX model is split.
+
+        Returns:
+            The output of each shard, in shard order.
+
+        Raises:
+            MeshError: "job-failed" if the job fails or is cancelled, or any other error of `submit`
+                and `result`.
+        """
         built = _built(job, folder, split)
         try:
             accepted, *ended = self._client.lines_of(
@@ -98,7 +164,8 @@ class Mesh:
         except MeshError as error:
             if error.code != "bad-method":
                 raise
-            accepted, ended = submit_job(self._client, built, id), []  # a daemon of release 0.1.0
+            accepted = submit_job(self._client, built, id)  # release 0.1.0 has no /v1/jobs/run
+            ended = []
         for warning in accepted.get("warnings", ()):
             _log.warning(warning)
         if ended and "outputs" in ended[0]:
@@ -107,35 +174,116 @@ class Mesh:
         return self.result(accepted["job"])
 
     def job(self, id: str) -> dict[str, Any]:
-        """How a job stands, shard by shard."""
+        """Return the current status of a job and of each of its shards.
+
+        Args:
+            id: The job's id.
+
+        Returns:
+            A `JobDetail` record, with keys such as "status", "counts" and "shard_list".
+
+        Raises:
+            NotFound: "unknown-job" if the daemon has no such job.
+            InputError: "ambiguous-job" if `id` is a prefix of several job ids.
+        """
         return dict(self._client.get(job_path(id)))
 
     def wait(self, id: str) -> dict[str, Any]:
-        """Wait until a job is over, however it ends."""
+        """Block until a job has ended, and return its final status. A failed job does not raise.
+
+        Args:
+            id: The job's id.
+
+        Returns:
+            A `JobSummary` record. Its "status" is "completed", "failed", "cancelled" or "unknown";
+                "code" and "message" explain a failure.
+
+        Raises:
+            NotFound: "unknown-job" if the daemon has no such job.
+            InputError: "ambiguous-job" if `id` is a prefix of several job ids.
+            MeshError: "daemon-gone" if the daemon stops first, or "watchers-full" if too many
+                clients are already waiting.
+        """
         try:
             changes = deque(self._client.lines(job_path(id, "/events?steps=no")), 1)
-        except InputError:  # a daemon of release 0.1.0
+        except InputError:  # release 0.1.0 has no `steps` parameter
             changes = deque(self._client.lines(job_path(id, "/events")), 1)
         last: dict[str, Any] = changes[0] if changes else {}
         if last.get("event") != "ended":
-            raise MeshError("daemon-gone", "the daemon ended before the job")
+            raise MeshError("daemon-gone", "the daemon stopped before the job ended")
         return last
 
     def result(self, id: str) -> list[bytes]:
-        """What its shards put out, in their order; asked of the daemon that is the job's sink."""
+        """Return the outputs of a completed job, without waiting.
+
+        Call this on the job's sink: the node to which its results are delivered.
+
+        Args:
+            id: The job's id.
+
+        Returns:
+            The output of each shard, in shard order. Outputs that only feed a later stage are not
+                included.
+
+        Raises:
+            NotFound: "unknown-job" if the daemon has no such job, "result-elsewhere" if another
+                node is the sink, or "blob-missing" if an output is no longer stored.
+            InputError: "ambiguous-job" if `id` is a prefix of several job ids.
+            MeshError: "not-finished" if outputs are still missing, or "job-failed" if the job
+                failed or was cancelled.
+        """
         return [self._client.output(row) for row in self._client.outputs(id)]
 
     def partial_result(self, id: str) -> dict[int, bytes | None]:
-        """What a cancelled, failed or running job has, by shard; None for a missing one."""
+        """Return the outputs that a running, failed or cancelled job has delivered so far.
+
+        Args:
+            id: The job's id.
+
+        Returns:
+            The outputs by shard index, with None for each output that has not been delivered.
+
+        Raises:
+            NotFound: "unknown-job" if the daemon has no such job, "result-elsewhere" if the results
+                go to another node, or "blob-missing" if an output is no longer stored.
+            InputError: "ambiguous-job" if `id` is a prefix of several job ids.
+        """
         rows = self._client.outputs(id, partial=True)
         return {row["shard"]: self._client.output(row) if row["cid"] else None for row in rows}
 
     def logs(self, id: str, *, follow: bool = False) -> Iterator[dict[str, Any]]:
-        """What its shards wrote to standard error: text with its shard, node and instant."""
+        """Iterate over the text that a job's shards have written to standard error.
+
+        Args:
+            id: The job's id.
+            follow: Whether to keep yielding new entries until the job ends.
+
+        Yields:
+            `JobLogLine` records, with keys such as "text", "shard", "node_name" and "at".
+
+        Raises:
+            NotFound: "unknown-job" if the daemon has no such job.
+            InputError: "ambiguous-job" if `id` is a prefix of several job ids.
+            MeshError: "watchers-full" if too many clients are already following logs.
+        """
         query = "follow=yes" if follow else "follow=no"
         yield from self._client.lines(job_path(id, f"/logs?{query}"))
 
     def cancel(self, id: str) -> dict[str, Any]:
+        """Cancel a running job. Outputs already delivered stay available from `partial_result`.
+
+        Args:
+            id: The job's id.
+
+        Returns:
+            The job's status after the cancellation, as a `JobSummary` record.
+
+        Raises:
+            NotFound: "unknown-job" if the daemon has no such job.
+            InputError: "ambiguous-job" if `id` is a prefix of several job ids.
+            MeshError: "not-running" if the job has already ended, or "not-leading" if another node
+                now coordinates it.
+        """
         return dict(self._client.post(job_path(id, "/cancel")))
 
     # --- served models --------------------------------------------------------------------------
@@ -149,18 +297,40 @@ class Mesh:
         latest: bool = False,
         wait_s: float = 60.0,
     ) -> Generator[Answer]:
-        """The answers of a served model, in the order of the frames: arrays, or dicts of them.
+        """Stream inputs (frames) to a served ONNX model and iterate over its answers.
 
-        At most `window` frames are under way (8); the source is not read meanwhile. With `latest`
-        it is read on, one frame is under way, and the newest waits. Raises NotFound
-        "unknown-model", MeshError "not-running", or "time-out" after `wait_s` without an answer.
+        Args:
+            model: Name of the served model.
+            frames: The inputs, each an array or a dict of arrays by input name. A background thread
+                reads this iterable; if it raises, the exception is re-raised here.
+            window: Maximum number of frames in flight, up to 64. While the window is full, `frames`
+                is not read. The default is 8, or 1 with `latest`.
+            latest: Whether to read `frames` continuously, even while the window is full, and keep
+                only the newest waiting frame. This suits live sources such as a camera.
+            wait_s: Time in seconds without an answer after which the stream fails.
+
+        Yields:
+            An `Answer` for each frame that was not dropped by `latest`, in input order. If the
+                model rejects a frame, that answer's `error` is set and the stream continues.
+
+        Raises:
+            NotFound: "unknown-model" if no model of this name is served.
+            InputError: "bad-input" if a frame is not an array of numbers or text, or is too large;
+                "bad-request" if `window` or `wait_s` is out of range.
+            MeshError: "wrong-kind" for a chat model, "not-running" if the model is stopped, or
+                "time-out" after `wait_s` without an answer.
         """
         with closing(self.frame_channel(window, latest)) as channel:
             channel.open(model, frames, wait_s)
             yield from channel.answers()
 
     def frame_channel(self, window: int | None, latest: bool) -> FrameChannel:
-        """What `infer` works with, not yet open."""
+        """Return a new, unopened `FrameChannel`, the low-level stream behind `infer`.
+
+        Args:
+            window: Maximum number of frames in flight; None for 8, or for 1 with `latest`.
+            latest: Whether a waiting frame is dropped when a newer one arrives.
+        """
         from meshd.client.inference import FrameChannel
 
         return FrameChannel(self._client, window or (1 if latest else 8), latest)
@@ -177,39 +347,78 @@ class Mesh:
         wait: bool = True,
         warn: Callable[[str], None] = _log.warning,
     ) -> str:
-        """Send a letter; its id. With `wait` it returns when the receiver's daemon has it on disk.
+        """Send a letter (a durable message) to a node and return the letter's id.
 
-        Else when this daemon has: from then on it is sent until it is there or has expired,
-        whatever is restarted. Those of one `stream` are read in the order they were sent in.
-        `warn` gets a line when the receiver refuses it for now.
-        Raises MeshError "expired", or why it was not taken.
+        The local daemon stores the letter on disk and retransmits it, even across restarts, until
+        it is delivered or expires.
+
+        Args:
+            node: Name, site or id of the receiving node.
+            body: The content of the letter.
+            port: Name of the receiver's mailbox queue.
+            stream: Ordering key: letters with the same stream are read in the order sent.
+            lifetime_s: Seconds after which an undelivered letter expires; at most 7 days.
+            wait: True blocks until the letter is on the receiver's disk. False returns as soon as
+                it is on the local daemon's disk.
+            warn: Called with a message if the receiver temporarily refuses the letter during the
+                wait, for example because its mailbox is full. Logs a warning by default.
+
+        Raises:
+            NotFound: "unknown-node" if no such node is known.
+            InputError: "ambiguous-node" if several nodes match, "letter-too-large" if `body`
+                exceeds 191 KiB, or "bad-request" if `port`, `stream` or `lifetime_s` is invalid.
+            MeshError: "expired" if the lifetime ends during the wait, "letters-full" if the outbox
+                is full, or "disk-full" or "store-locked" if the letter cannot be stored.
         """
         query = {"to": node, "port": port, "stream": stream, "lifetime_s": str(lifetime_s)}
         query["wait_s"] = str(RECEIPT_ASK_S if wait else 0.0)
         answer = self._client.post_bytes("/v1/letters", query, body)
         refusal = ""
-        ask_s = RECEIPT_ASK_S
-        while wait and answer["state"] == "sending":
-            code = answer.get("refused")  # a daemon of 0.1.0 has none
-            if code and refusal != (
-                why := f"{_REFUSALS.get(code, 'refused')} [{for_terminal(code)}]"
-            ):
-                warn(
-                    f"{node} refuses the letter to port {port!r}, which is sent again later: {why}"
-                )
-                refusal = why
-            ask_s = min(2 * ask_s, ASK_S)
-            answer = self._client.get(f"/v1/letters/{answer['letter']}", {"wait_s": str(ask_s)})
+        if wait:
+            answer, refusal = self._await_receipt(answer, node, port, warn)
         if answer["state"] not in ("sending", "delivered"):
             message = f"the letter to {node} was not delivered within {lifetime_s:g} s"
             raise MeshError(answer["state"], f"{message}: {refusal}" if refusal else message)
         return str(answer["letter"])
 
-    def receive(self, port: str = INBOX, wait_s: float | None = None) -> Generator[Letter]:
-        """Letters as they come, for ever, or until none has come for `wait_s`.
+    def _await_receipt(
+        self, answer: dict[str, Any], node: str, port: str, warn: Callable[[str], None]
+    ) -> tuple[dict[str, Any], str]:
+        """Long-poll until a letter is delivered or expires, calling `warn` for each new refusal.
 
-        Several readers of a port share its letters. One is taken from the mailbox when the next is
-        asked for: if its reader ends before, it goes back.
+        Returns:
+            The letter's final `SentLetter` record, and the text of the last refusal or "".
+        """
+        refusal = ""
+        poll_s = RECEIPT_ASK_S
+        while answer["state"] == "sending":
+            code = answer.get("refused")  # release 0.1.0 does not send this field
+            if code and refusal != (
+                why := f"{_REFUSALS.get(code, 'refused')} [{for_terminal(code)}]"
+            ):
+                warn(f"{node} refuses the letter to port {port!r}; it will be retried: {why}")
+                refusal = why
+            poll_s = min(2 * poll_s, ASK_S)
+            answer = self._client.get(f"/v1/letters/{answer['letter']}", {"wait_s": str(poll_s)})
+        return answer, refusal
+
+    def receive(self, port: str = INBOX, wait_s: float | None = None) -> Generator[Letter]:
+        """Iterate over incoming letters, oldest first, blocking while there are none.
+
+        Delivery is at least once. A letter is acknowledged and deleted only when the caller
+        requests the next one, so a letter returns to the mailbox if its reader crashes or leaves
+        the loop. Concurrent readers of a port each get different letters.
+
+        Args:
+            port: Name of the mailbox queue to read.
+            wait_s: Seconds without a letter after which iteration stops; None to wait forever.
+
+        Yields:
+            Each `Letter` that arrives at the port and that no other reader has claimed.
+
+        Raises:
+            InputError: "bad-request" if `port` is empty or longer than 128 characters.
+            MeshError: "watchers-full" if too many clients are already waiting for letters.
         """
         last = time.monotonic()
         while True:
@@ -217,32 +426,57 @@ class Mesh:
             with closing(self._claim(port, max(0.0, left))) as claimed:
                 if (letter := next(claimed, None)) is not None:
                     yield letter
-                    with suppress(NotFound):  # the program has taken it itself
+                    with suppress(NotFound):  # the caller has already called `take`
                         self.take(letter)
                     last = time.monotonic()
                 elif wait_s is not None and time.monotonic() >= last + wait_s:
                     return
 
     def _claim(self, port: str, wait_s: float) -> Generator[Letter]:
-        """At most one letter, which no other reader gets until this is closed."""
+        """Yield at most one letter, which is hidden from other readers until the generator is
+        closed.
+        """
         path = f"/v1/mail/next?{urlencode({'port': port, 'wait_s': wait_s})}"
         try:
             with closing(self._client.lines_of(path)) as rows:
                 yield from map(_letter, rows)
-        except NotFound:  # a daemon of release 0.1.0
+        except NotFound:  # release 0.1.0 has no /v1/mail/next
             yield from self.read(port, wait_s)
 
     def read(self, port: str = INBOX, wait_s: float = 0.0, count: int = 1) -> list[Letter]:
-        """The oldest letters not taken yet, also those that a reader has; waits for a first."""
+        """Peek at the oldest letters in a mailbox queue, without acknowledging them.
+
+        The result includes letters that a `receive` loop is processing. Call `take` to delete one.
+
+        Args:
+            port: Name of the mailbox queue to read.
+            wait_s: Seconds to wait if the queue is empty, from 0 to 170.
+            count: Maximum number of letters to return, from 1 to 64.
+
+        Returns:
+            The letters, oldest first; an empty list if none arrived in time.
+
+        Raises:
+            InputError: "bad-request" if an argument is out of range.
+            MeshError: "watchers-full" if too many clients are already waiting for letters.
+        """
         query = {"port": port, "wait_s": str(wait_s), "count": str(count)}
         return [_letter(row) for row in self._client.get("/v1/mail", query)]
 
     def take(self, letter: Letter) -> None:
-        """Let the mailbox forget a letter."""
+        """Acknowledge a letter, which deletes it from the mailbox.
+
+        Args:
+            letter: A letter returned by `read` or `receive`.
+
+        Raises:
+            NotFound: "unknown-letter" if the letter has already been acknowledged.
+        """
         self._client.post(f"/v1/mail/{letter.number}/taken")
 
 
 def _built(job: Job | Path, folder: Path | None, split: int) -> BuiltJob:
+    """Validate a job or job file, log its warnings, and build its specification and blobs."""
     if isinstance(job, Job):
         document = JobDocument(job.to_document(), {})
         written = check_job(document, folder or Path.cwd(), "the job", "job")

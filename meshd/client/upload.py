@@ -1,4 +1,8 @@
-"""Sends blobs to a daemon: refused at once without room, and without those that it has."""
+"""Uploads a job's files to a daemon as blobs.
+
+Before a large upload, the client checks with the daemon, so that it fails early if the store has no
+room and skips the blobs that the daemon already has.
+"""
 
 from __future__ import annotations
 
@@ -13,24 +17,37 @@ from protocols.errors import InputError, MeshError
 from protocols.types import Cid
 
 ASKED_FIRST_BYTES = 16 << 20
-"""From this size on, the daemon is asked before anything is sent."""
+"""Total upload size from which the client checks with the daemon before it sends any data."""
 
 INLINE_BYTES_MAX = 1 << 20
+"""Maximum total size of the small files that are embedded in a job's submit request."""
 
 Progress = Callable[[int, int], None]
-"""Gets the bytes sent, and those to send in all."""
+"""A progress callback, which receives the bytes sent so far and the total bytes to send."""
 
 
 def submit_job(
     client: Client, job: BuiltJob, id: str | None, progress: Progress | None = None
 ) -> dict[str, Any]:
+    """Upload a job's files, submit the job and return the daemon's `SubmittedJob` record.
+
+    Args:
+        client: The connection to the daemon.
+        job: The job's specification and blobs.
+        id: A job id that makes the submission idempotent, or None for a random one.
+        progress: Called after each uploaded chunk.
+
+    Raises:
+        MeshError: The daemon's reason for rejecting the job or its files, such as "job-exists",
+            "no-candidates" or "store-full".
+    """
     body = send_files(client, job, id, progress)
     try:
         return dict(client.post("/v1/jobs", **body))
     except InputError as error:
         if error.code != "bad-request":
             raise
-    for data in body.pop("blobs"):  # a daemon of release 0.1.0
+    for data in body.pop("blobs"):  # release 0.1.0 does not accept embedded blobs
         client.put_blob(data)
     return dict(client.post("/v1/jobs", **body))
 
@@ -38,7 +55,13 @@ def submit_job(
 def send_files(
     client: Client, job: BuiltJob, id: str | None, progress: Progress | None = None
 ) -> dict[str, Any]:
-    """Upload the large files of a job; returns its request, which has the small ones."""
+    """Upload a job's large files and return the body of its submit request.
+
+    Small files are embedded in that body instead of being uploaded separately.
+
+    Raises:
+        MeshError: An error of `upload`, or the reason why the daemon would reject a large job.
+    """
     if job.blobs.size >= ASKED_FIRST_BYTES:
         _post_if_known(client, "/v1/jobs/check", spec=job.spec, id=id)
     large = BlobSet()
@@ -55,6 +78,12 @@ def send_files(
 
 
 def upload(client: Client, blobs: BlobSet, progress: Progress | None = None) -> None:
+    """Upload a set of blobs to the daemon. A large upload skips the ones that it already has.
+
+    Raises:
+        InputError: "unreadable-file" if a file changes during the upload, or "blob-too-large".
+        MeshError: "store-full" or "disk-full" if the daemon has no room.
+    """
     sizes = {cid: content.size for cid, content in blobs.blobs.items()}
     is_large = blobs.size >= ASKED_FIRST_BYTES
     missing = prepare_blobs(client, sizes) if is_large else list(sizes)
@@ -74,17 +103,28 @@ def upload(client: Client, blobs: BlobSet, progress: Progress | None = None) -> 
         if client.put_blob(chunks if sizes[cid] > READ_BYTES else b"".join(chunks)) != cid:
             raise InputError("unreadable-file", "a file changed while it was sent; try again")
     if is_large:
-        prepare_blobs(client, sizes)  # the first may have been idle for too long by now
+        prepare_blobs(client, sizes)  # refreshes early blobs, which could be evicted by now
 
 
 def prepare_blobs(client: Client, sizes: Mapping[Cid, int]) -> list[Cid]:
-    """Those that the daemon lacks. Raises MeshError if it has no room for them."""
+    """Ask the daemon to make room for blobs, and return the CIDs of the ones that it lacks.
+
+    Args:
+        client: The connection to the daemon.
+        sizes: The size of each blob in bytes, by CID.
+
+    Raises:
+        MeshError: "blob-too-large" or "store-full" if the blobs do not fit.
+    """
     answer = _post_if_known(client, "/v1/blobs/prepare", blobs=sizes)
     return list(sizes if answer is None else answer["missing"])
 
 
 def _post_if_known(client: Client, path: str, **body: Any) -> Any:
-    """None from a daemon of release 0.1.0, which takes the path's end for a name."""
+    """Send a POST request, or return None if the daemon is too old to support it.
+
+    Release 0.1.0 reads the last path segment as a job id or CID, and responds with "bad-method".
+    """
     try:
         return client.post(path, **body)
     except MeshError as error:

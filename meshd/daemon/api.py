@@ -1,4 +1,4 @@
-"""The API of a daemon: one table of its operations, and the handlers that carry them out."""
+"""The table of a daemon's HTTP operations, and the object that owns their handlers."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ from meshd.daemon.shutdown import Shutdown
 from meshd.dashboard.job_files import job_operations
 
 _FOR_THE_OWNER = ("/v1/dashboard", "/v1/endpoint", "/v1/tunnels")
-"""They open sockets as the daemon's user."""
+"""Path prefixes that only the control socket serves, since they open ports as the daemon's user."""
 
 
 class DaemonApi:
-    """The handlers of one daemon, whose links are up."""
+    """The request handlers of one daemon, created once its libp2p links have started."""
 
     def __init__(self, context: DaemonContext, links: Libp2pLinks) -> None:
         self.events = EventLog(context)
@@ -66,7 +66,9 @@ class DaemonApi:
         self.dashboard = DashboardApi(lambda: self._page_app(Client(context.home)))
 
     def shared_app(self) -> Starlette:
-        """All that others than the daemon's owner may be permitted."""
+        """Build the API for clients other than the daemon's owner, without the owner-only
+        routes.
+        """
         shared = (each for each in OPERATIONS if not each.path.startswith(_FOR_THE_OWNER))
         return control_app(shared, self.bind)
 
@@ -74,12 +76,16 @@ class DaemonApi:
         return control_app(_INFERENCE, self.bind)
 
     def _page_app(self, client: Client) -> Starlette:
+        """Build the API behind the dashboard: the shared routes, plus the ones for job files."""
         app = self.shared_app()
         app.routes.extend(control_app(job_operations(client)).routes)
         return app
 
     def bind(self, handler: Callable[..., Any]) -> Callable[..., Any]:
-        """The method of this daemon for one of `OPERATIONS`; `describe` stays as it is."""
+        """Bind a handler method from `OPERATIONS` to this daemon's instance of its class.
+
+        The plain function `describe` is returned unchanged.
+        """
         for owner in vars(self).values():
             if getattr(type(owner), handler.__name__, None) is handler:
                 return partial(handler, owner)
@@ -88,249 +94,346 @@ class DaemonApi:
 
 
 def describe() -> JsonObject:
-    """The table as OpenAPI."""
+    """Return the OpenAPI document of the control API."""
     return document(OPERATIONS)
 
 
 _INFERENCE = (
-    Operation("GET", "/v1/models", "OpenAI's protocol: the chat models", ModelsApi.chat_models),
-    Operation("GET", "/v1/models/{model:path}", "One of them", ModelsApi.chat_model),
     Operation(
-        "POST", "/v1/chat/completions", "OpenAI's protocol: a model's answer", ModelsApi.complete
+        "GET", "/v1/models", "List the chat models (OpenAI-compatible)", ModelsApi.chat_models
+    ),
+    Operation(
+        "GET",
+        "/v1/models/{model:path}",
+        "Get one served model (OpenAI-compatible)",
+        ModelsApi.chat_model,
+    ),
+    Operation(
+        "POST",
+        "/v1/chat/completions",
+        "Create a chat completion (OpenAI-compatible)",
+        ModelsApi.complete,
     ),
 )
+"""The OpenAI-compatible operations, which the inference endpoint also serves on their own."""
 
 OPERATIONS = (
-    Operation("GET", "/v1/status", "How this daemon is doing", NodesApi.status),
-    Operation("GET", "/v1/id", "Which daemon this is", NodesApi.identity),
+    Operation("GET", "/v1/status", "Get the daemon's health and load", NodesApi.status),
+    Operation("GET", "/v1/id", "Get the daemon's id, name and addresses", NodesApi.identity),
     Operation(
         "GET",
         "/v1/events",
-        "What happened here; with follow=yes also what comes",
+        "List the daemon's recent events, and optionally stream new ones",
         EventLog.read,
         waits=Waits("follow", FOLLOWERS_MAX),
     ),
-    Operation("GET", "/metrics", "For Prometheus", MetricsCollector.text),
-    Operation("GET", "/v1/openapi.json", "This description", describe),
-    Operation("POST", "/v1/dashboard", "Serve the page; not over TCP", DashboardApi.open),
-    Operation("POST", "/v1/dashboard/close", "End the page and its tokens", DashboardApi.close),
-    Operation("GET", "/v1/scene", "Nodes, links, events and shards, to draw", SceneApi.scene),
-    Operation("GET", "/v1/scene/frame", "Orbits and contacts of five minutes", SceneApi.frame),
-    Operation("GET", "/v1/scene/route", "A route over five minutes", SceneApi.route),
-    Operation("GET", "/v1/scene/pair", "Why two sites are linked, or not", SceneApi.pair),
-    Operation("POST", "/v1/faults", "In a laboratory: fail a node or a link", SceneApi.set_fault),
-    Operation("GET", "/v1/peers", "The links that are up", NodesApi.peers),
-    Operation("GET", "/v1/nodes", "The nodes known here", NodesApi.nodes),
-    Operation("GET", "/v1/links", "The predicted contacts of a site", RoutesApi.contacts),
+    Operation(
+        "GET", "/metrics", "Get metrics in the Prometheus text format", MetricsCollector.text
+    ),
+    Operation("GET", "/v1/openapi.json", "Get the OpenAPI document of this API", describe),
+    Operation(
+        "POST", "/v1/dashboard", "Start the web dashboard (control socket only)", DashboardApi.open
+    ),
+    Operation(
+        "POST",
+        "/v1/dashboard/close",
+        "Stop the web dashboard and revoke its tokens (control socket only)",
+        DashboardApi.close,
+    ),
+    Operation(
+        "GET",
+        "/v1/scene",
+        "Get the nodes, links, events and shards that the dashboard draws",
+        SceneApi.scene,
+    ),
+    Operation(
+        "GET",
+        "/v1/scene/frame",
+        "Get the orbits and contacts of a five-minute frame",
+        SceneApi.frame,
+    ),
+    Operation(
+        "GET",
+        "/v1/scene/route",
+        "Get the route between two sites during a five-minute frame",
+        SceneApi.route,
+    ),
+    Operation(
+        "GET", "/v1/scene/pair", "Explain why two sites are or are not linked", SceneApi.pair
+    ),
+    Operation(
+        "POST",
+        "/v1/faults",
+        "Fail or restore a node or link in an emulated mesh",
+        SceneApi.set_fault,
+    ),
+    Operation("GET", "/v1/peers", "List the links that are up", NodesApi.peers),
+    Operation("GET", "/v1/nodes", "List the known nodes", NodesApi.nodes),
+    Operation("GET", "/v1/links", "List the predicted contacts of a site", RoutesApi.contacts),
     Operation(
         "GET",
         "/v1/route",
-        "The route between two sites, or every change of it over a while",
+        "Get the route between two sites, or a timeline of its changes",
         RoutesApi.route,
     ),
     Operation(
         "GET",
         "/v1/region",
-        "The satellites over a region, until when, and which come next",
+        "List the current and upcoming satellite passes over a region",
         RoutesApi.region,
     ),
-    Operation("GET", "/v1/table", "Next hops to every node, now", ForwardingTableCache.table),
-    Operation("GET", "/v1/elements", "The orbital elements in use", ElementUpdater.status),
+    Operation("GET", "/v1/table", "Get the current forwarding table", ForwardingTableCache.table),
+    Operation(
+        "GET",
+        "/v1/elements",
+        "Get the digest of the orbits in use, and pending updates",
+        ElementUpdater.status,
+    ),
     Operation(
         "POST",
         "/v1/elements",
-        "New elements, for this daemon or for all",
+        "Update orbital elements on this daemon or on all nodes",
         ElementUpdater.load,
         status=202,
     ),
     Operation(
         "POST",
         "/v1/records",
-        "Statements that an operator signed, for all",
+        "Gossip operator-signed revocations or orbital elements to all nodes",
         RecordsApi.load,
         status=202,
     ),
     Operation(
         "GET",
         "/v1/bootstrap",
-        "The daemons that are dialled when no link is up",
+        "List the bootstrap nodes, which are dialled when no link is up",
         RecordsApi.bootstrap,
     ),
     Operation(
         "POST",
         "/v1/bootstrap",
-        "Dial a daemon when no link is up, or no longer",
+        "Add or remove a bootstrap address",
         RecordsApi.set_bootstrap,
     ),
-    Operation("POST", "/v1/connect", "Link with a daemon for good", LinksApi.connect),
-    Operation("POST", "/v1/disconnect", "Give up a standing link", LinksApi.disconnect),
-    Operation("POST", "/v1/ping", "Round trips to a node", LinksApi.ping),
-    Operation("POST", "/v1/trace", "A round trip hop by hop", LinksApi.trace),
-    Operation("GET", "/v1/letters", "Letters on their way from here", LettersApi.pending),
+    Operation(
+        "POST",
+        "/v1/connect",
+        "Open a standing (persistent) link to another daemon",
+        LinksApi.connect,
+    ),
+    Operation("POST", "/v1/disconnect", "Remove a standing link", LinksApi.disconnect),
+    Operation("POST", "/v1/ping", "Measure round-trip times to a node", LinksApi.ping),
+    Operation("POST", "/v1/trace", "Trace one round trip to a node, hop by hop", LinksApi.trace),
+    Operation(
+        "GET",
+        "/v1/letters",
+        "List outgoing letters that have not been delivered yet",
+        LettersApi.pending,
+    ),
     Operation(
         "POST",
         "/v1/letters",
-        "Send a letter; the body is the letter's",
+        "Send the request body as a letter",
         LettersApi.send,
         status=202,
     ),
     Operation(
         "GET",
         "/v1/letters/{letter}",
-        "Where a letter is, after waiting for its receipt",
+        "Get the delivery state of a letter, optionally waiting for its receipt",
         LettersApi.get,
         waits=Waits("wait_s"),
     ),
     Operation(
         "GET",
         "/v1/mail",
-        "Letters that came and were not taken",
+        "Read received letters without acknowledging them",
         LettersApi.receive,
         waits=Waits("wait_s"),
     ),
     Operation(
         "POST",
         "/v1/mail/{number:int}/taken",
-        "Let the mailbox forget a letter",
+        "Acknowledge a letter, which deletes it from the mailbox",
         LettersApi.take,
     ),
     Operation(
         "POST",
         "/v1/mail/next",
-        "One letter, hidden from other readers until this request ends",
+        "Claim one letter, hiding it from other readers until this request ends",
         LettersApi.claim,
         waits=Waits(),
     ),
     Operation(
         "POST",
         "/v1/jobs/check",
-        "Refuse a job that no node would run; its blobs need not be here",
+        "Check that a job would be accepted, before uploading its blobs",
         JobsApi.check,
     ),
-    Operation("GET", "/v1/jobs", "Jobs that were accepted here", JobsApi.all),
     Operation(
-        "POST", "/v1/jobs", "Submit a job; its blobs must be here", JobsApi.submit, status=202
+        "GET", "/v1/jobs", "List the jobs that this daemon accepted, newest first", JobsApi.all
+    ),
+    Operation(
+        "POST",
+        "/v1/jobs",
+        "Submit a job whose blobs are uploaded or embedded",
+        JobsApi.submit,
+        status=202,
     ),
     Operation(
         "POST",
         "/v1/jobs/plan",
-        "Where a job's shards would go now; its blobs need not be here",
+        "Predict where a job's shards would run, without submitting it or uploading its blobs",
         PlacementApi.plan,
     ),
-    Operation("GET", "/v1/jobs/{job}", "A job with its shards", JobsApi.get),
+    Operation("GET", "/v1/jobs/{job}", "Get the status of a job and its shards", JobsApi.get),
     Operation(
         "GET",
         "/v1/jobs/{job}/explain",
-        "Why a shard went where it went",
+        "Explain the choice of node for a shard",
         PlacementApi.explain,
     ),
-    Operation("GET", "/v1/jobs/{job}/result", "The outputs, as blobs", JobsApi.result),
-    Operation("POST", "/v1/jobs/run", "Submit a job, and wait for its outputs", JobsApi.run),
-    Operation("GET", "/v1/jobs/{job}/receipt", "What its results have cost", JobsApi.receipt),
+    Operation("GET", "/v1/jobs/{job}/result", "List a job's outputs, as blobs", JobsApi.result),
+    Operation("POST", "/v1/jobs/run", "Submit a job and wait for its outputs", JobsApi.run),
     Operation(
-        "GET", "/v1/jobs/{job}/events", "A job's progress, to its end", JobsApi.watch, waits=Waits()
+        "GET",
+        "/v1/jobs/{job}/receipt",
+        "Get the signed receipts for the resources that a job used",
+        JobsApi.receipt,
+    ),
+    Operation(
+        "GET",
+        "/v1/jobs/{job}/events",
+        "Stream a job's progress until it ends",
+        JobsApi.watch,
+        waits=Waits(),
     ),
     Operation(
         "GET",
         "/v1/jobs/{job}/logs",
-        "What its shards wrote to standard error",
+        "Stream what a job's shards wrote to standard error",
         JobsApi.logs,
         waits=Waits("follow"),
     ),
-    Operation("POST", "/v1/jobs/{job}/cancel", "End a job", JobsApi.cancel),
-    Operation("GET", "/v1/services", "Services kept going from here", ServicesApi.all),
+    Operation("POST", "/v1/jobs/{job}/cancel", "Cancel a running job", JobsApi.cancel),
+    Operation(
+        "GET",
+        "/v1/services",
+        "List the services and models that this daemon controls",
+        ServicesApi.all,
+    ),
     Operation(
         "POST",
         "/v1/services",
-        "Keep a program going over a region",
+        "Start a service: a stateful program that stays over a region",
         ServicesApi.start,
         status=202,
     ),
     Operation(
         "GET",
         "/v1/services/{service}",
-        "A service, and the nodes that had it",
+        "Get the status of a service and the nodes that have hosted it",
         ServicesApi.get,
     ),
     Operation(
         "POST",
         "/v1/services/{service}/ask",
-        "Ask a service, and wait for what it makes of it",
+        "Send a request to a service and wait for its response",
         ServicesApi.ask,
     ),
     Operation(
         "POST",
         "/v1/services/{service}/stop",
-        "End a service; its state stays",
+        "Stop a service, keeping its last state",
         ServicesApi.stop,
     ),
-    Operation("GET", "/v1/served", "The models that are served in the mesh", ModelsApi.served),
+    Operation("GET", "/v1/served", "List the models that are served in the mesh", ModelsApi.served),
     Operation(
         "POST",
         "/v1/served",
-        "Keep a model loaded; its blobs must be here",
+        "Start serving a model whose blobs are uploaded",
         ModelsApi.serve,
         status=202,
     ),
     Operation(
         "POST",
         "/v1/served/check",
-        "Refuse a name or a place; it needs no blobs",
+        "Check a model's name and placement, before uploading its blobs",
         ModelsApi.check_serving,
     ),
     Operation(
-        "GET", "/v1/served/{model}", "Its replicas, clients and hand-overs", ModelsApi.served_model
+        "GET",
+        "/v1/served/{model}",
+        "Get a served model's replicas, clients and handovers",
+        ModelsApi.served_model,
     ),
     Operation(
         "POST",
         "/v1/served/{model}/frames",
-        "Frames in, answers out, as they come",
+        "Stream input frames to a model and its answers back (full duplex)",
         ModelsApi.frames,
     ),
-    Operation("POST", "/v1/served/{model}/stop", "Unload it everywhere", ModelsApi.stop_serving),
+    Operation(
+        "POST",
+        "/v1/served/{model}/stop",
+        "Stop serving a model and unload all its replicas",
+        ModelsApi.stop_serving,
+    ),
     *_INFERENCE,
     Operation(
         "POST",
         "/v1/endpoint",
-        "Serve OpenAI's protocol on loopback; not over TCP",
+        "Open the OpenAI-compatible endpoint on a loopback port (control socket only)",
         EndpointApi.open_endpoint,
     ),
     Operation(
-        "GET", "/v1/tunnels/exposed", "What nodes may reach here; not over TCP", TunnelsApi.exposed
+        "GET",
+        "/v1/tunnels/exposed",
+        "List the targets that other nodes may reach through this one (control socket only)",
+        TunnelsApi.exposed,
     ),
-    Operation("POST", "/v1/tunnels/exposed", "Change that; not over TCP", TunnelsApi.expose),
+    Operation(
+        "POST",
+        "/v1/tunnels/exposed",
+        "Add or remove exposed targets (control socket only)",
+        TunnelsApi.expose,
+    ),
     Operation(
         "POST",
         "/v1/tunnels/forward",
-        "Forward ports until this request ends; not over TCP",
+        "Forward local ports to other nodes until this request ends (control socket only)",
         TunnelsApi.forward,
         waits=Waits(),
     ),
     Operation(
         "POST",
         "/v1/tunnels/proxy",
-        "Be a SOCKS5 proxy until this request ends; not over TCP",
+        "Run a SOCKS5 proxy until this request ends (control socket only)",
         TunnelsApi.proxy,
         waits=Waits(),
     ),
-    Operation("GET", "/v1/blobs", "The blobs here", BlobsApi.all),
-    Operation("PUT", "/v1/blobs", "Keep the request's body as a blob", BlobsApi.put, status=201),
+    Operation("GET", "/v1/blobs", "List the blobs in this daemon's store", BlobsApi.all),
+    Operation("PUT", "/v1/blobs", "Store the request body as a blob", BlobsApi.put, status=201),
     Operation(
-        "POST", "/v1/blobs/prepare", "Make room for blobs, and list the missing", BlobsApi.prepare
+        "POST",
+        "/v1/blobs/prepare",
+        "Make room for blobs and list the ones that are missing",
+        BlobsApi.prepare,
     ),
-    Operation("GET", "/v1/blobs/{cid}", "The bytes of a blob", BlobsApi.get),
+    Operation("GET", "/v1/blobs/{cid}", "Download a blob", BlobsApi.get),
     Operation(
         "POST",
         "/v1/blobs/{cid}/fetch",
-        "Fetch a blob from a node, with its progress",
+        "Fetch a blob from another node and stream the progress",
         BlobsApi.fetch,
     ),
-    Operation("POST", "/v1/blobs/{cid}/keep", "Keep a blob, or let it be a cache", BlobsApi.keep),
+    Operation("POST", "/v1/blobs/{cid}/keep", "Pin or unpin a blob", BlobsApi.keep),
     Operation(
         "POST",
         "/v1/drain",
-        "Take nothing more on, and give back what is held; then answer",
+        "Stop accepting work, then finish or hand back the work in progress",
         Shutdown.drain,
     ),
-    Operation("POST", "/v1/stop", "End this daemon", Shutdown.stop, then=Shutdown.begin),
+    Operation("POST", "/v1/stop", "Shut down the daemon", Shutdown.stop, then=Shutdown.begin),
 )
+"""All operations of the control API, in the order in which the reference page lists them."""

@@ -1,5 +1,5 @@
-"""What the dashboard draws, as data: the same of a daemon and of a finished run.
+"""The data that the dashboard draws, in the same form for a live daemon and a finished simulation.
 
-`schema.py` has the records. `prediction.py` fills those that follow from a contact plan,
-`shard_history.py` those of work. `meshd/dashboard` has the page itself.
+`schema.py` defines the records. `prediction.py` builds the ones that follow from a contact plan,
+and `shard_history.py` tracks where shards ran. The web page itself is in `meshd/dashboard`.
 """

@@ -1,4 +1,4 @@
-"""Frames, routes and reasons of a scene: all that follows from a contact plan."""
+"""Computes the dashboard's orbit frames, routes and link explanations from a contact plan."""
 
 from __future__ import annotations
 
@@ -22,13 +22,20 @@ from meshd.sky.timescale import DAY, EARTH_ROTATION_RAD_S
 from protocols.types import MILLISECOND, MINUTE, SECOND, Instant
 
 STRAIGHT_NS = 10 * SECOND
-"""Over so long a round trip is within 0.02 ms of a straight line."""
+"""Maximum length of a route span, over which the dashboard interpolates the RTT linearly.
+
+The interpolation error stays within 0.02 ms.
+"""
 
 AHEAD_NS = 20 * MINUTE
-"""A frame lists the contacts that begin within this time, as far as its plan reaches."""
+"""Look-ahead of a frame: it lists the planned contacts that begin within this time of its start."""
 
 
 def frame_of(plan: ContactPlan, sky: Sky | None, begin: Instant) -> SceneFrame:
+    """Return the site positions and contacts for the five-minute frame that starts at `begin`.
+
+    If `sky` is None, the frame has contacts but no positions.
+    """
     instants = np.array([begin, begin + FRAME_NS])
     rows = (plan.finish > begin) & (plan.begin < begin + AHEAD_NS)
     edges = np.clip(np.stack([plan.begin[rows], plan.finish[rows]]) - begin, -DAY, 20 * DAY)
@@ -50,7 +57,11 @@ def frame_of(plan: ContactPlan, sky: Sky | None, begin: Instant) -> SceneFrame:
 
 
 def _knot_states(sky: Sky, instants: NDArray[np.int64]) -> NDArray[np.float64]:
-    """Where an ephemeris begins or ends between two knots, the missing one continues a circle."""
+    """Return the positions and velocities of all sites at both ends of a frame.
+
+    If a satellite's ephemeris covers only one end, the other end is extrapolated along a circular
+    orbit.
+    """
     states = np.array(sky.states_at(instants))
     for knot, seconds in enumerate((-FRAME_NS / SECOND, FRAME_NS / SECOND)):
         missing = np.isnan(states[0, knot, :, 0])
@@ -69,7 +80,13 @@ def route_spans(
     window: tuple[Instant, Instant],
     geometry_at: LinkGeometrySource,
 ) -> list[RouteSpan]:
-    """What `meshd route --timeline` shows. Raises NotFound "unknown-site"."""
+    """Return the best path between two sites over a time window, split into short spans.
+
+    The paths are the ones that `meshd route --timeline` shows.
+
+    Raises:
+        NotFound: "unknown-site" if either end is not in the plan.
+    """
     sites = plan.index_of(ends[0]), plan.index_of(ends[1])
     found = answer_timeline(plan, sites, window, RouteQuery(), geometry_at)
     spans = []
@@ -89,13 +106,17 @@ def route_spans(
 def pair_reasons(
     plan: ContactPlan, ends: tuple[str, str], at: Instant, geometry_at: LinkGeometrySource
 ) -> PairReasons:
-    """Raises NotFound "unknown-site"."""
+    """Explain why two sites are or are not linked at a given time, and find their second-best path.
+
+    Raises:
+        NotFound: "unknown-site" if either end is not in the plan.
+    """
     a, b = sorted(sites := (plan.index_of(ends[0]), plan.index_of(ends[1])))
     if a == b:
         return PairReasons("both are the same site")
     geometry = geometry_at(at)
     if geometry is None:
-        linked = "the plan has a contact of them"
+        linked = "the plan has a contact between them"
     elif plan.kinds[b] == "ground":
         linked = f"{geometry.elevation_deg(a, b):.1f} degrees over the horizon of {plan.names[b]}"
     else:

@@ -1,6 +1,7 @@
-"""The records behind the dashboard. Instants are Unix seconds of mission time.
+"""The records that the dashboard requests and draws.
 
-A node's `key` is its site, or its name if it has none: all daemons of a mesh use the same.
+Times are Unix timestamps in seconds, on the mission clock. Nodes are identified by a key, which is
+the node's site, or its name if it has no site. All daemons of a mesh use the same keys.
 """
 
 from __future__ import annotations
@@ -12,170 +13,270 @@ import msgspec
 from protocols.types import MINUTE, SECOND, Instant
 
 FRAME_NS = 5 * MINUTE
-"""Between two knots. The cubic through them is within 0.3 km of a low orbit."""
+"""Duration of one dashboard frame, for which orbit states are sent at both ends.
+
+Cubic interpolation between the two states stays within 0.3 km of a low Earth orbit.
+"""
 
 
 class SceneRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The cursors of the last answer: only later events and shards are sent."""
+    """Cursors from the previous dashboard update, so that only newer data is sent."""
 
     events: int = 0
+    """Number of events that the client has already received."""
     shards: int = 0
+    """Version of the shard history that the client has already received."""
 
 
 class InstantRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """An instant, or the five minutes that it is in."""
+    """Query for a point in time, or for the five-minute frame that contains it."""
 
     at_s: Annotated[float, msgspec.Meta(ge=-4e9, le=9e9)]
+    """The point in time, as a Unix timestamp on the mission clock."""
 
     @property
     def at(self) -> Instant:
+        """The requested time in nanoseconds, rounded to a whole millisecond."""
         return round(self.at_s * 1_000) * (SECOND // 1_000)
 
     @property
     def frame(self) -> tuple[Instant, Instant]:
+        """The start and end of the five-minute frame that contains the requested time."""
         begin = self.at - self.at % FRAME_NS
         return begin, begin + FRAME_NS
 
 
 class PairRequest(InstantRequest, frozen=True):
-    """Two nodes or sites by their keys, and an instant."""
+    """Query about two nodes or sites at a point in time."""
 
     a: str
+    """Key of the first end: its site, or its node name if it has no site."""
     b: str
+    """Key of the second end: its site, or its node name if it has no site."""
 
 
 class SceneFrame(msgspec.Struct):
-    """The predicted mesh over five minutes. Arrays are little-endian, in base64."""
+    """Predicted positions and contacts for five minutes. Binary arrays are little-endian and
+    base64-encoded.
+    """
 
     begin_s: float
+    """Start of the frame, as a Unix timestamp."""
     horizon_s: float
-    """Where the plan ends: contacts that finish there may go on."""
+    """End of the contact plan, as a Unix timestamp. Contacts that finish there may actually
+    continue.
+    """
     names: tuple[str, ...]
+    """Names of all sites, satellites first. The arrays identify sites by their index in
+    this list.
+    """
     satellites: int
+    """Number of sites that are satellites."""
     knots: bytes
-    """float32, for both ends and each site: Earth-fixed position in Earth radii, and velocity times
-    five minutes. Empty without orbits."""
+    """Interpolation knots as float32 of shape (2, sites, 6). For each end of the frame and each
+    site: the Earth-fixed position in Earth radii, then the velocity in Earth radii per five
+    minutes. Empty if there are no orbits.
+    """
     contacts: bytes
-    """int32, for each contact: two sites, then begin and finish in ms after `begin_s`."""
+    """Contacts as int32 of shape (contacts, 4): two site indices, then the start and end in
+    milliseconds after `begin_s`.
+    """
     sun: list[float]
+    """Earth-fixed unit vector towards the Sun at the start of the frame."""
 
 
 class SceneNode(msgspec.Struct, omit_defaults=True):
-    """A node at an instant; what is unknown is left out."""
+    """The state of a node at one point in time. Fields that have their default value are
+    omitted.
+    """
 
     key: str
+    """The node's key: its site, or its name if it has no site."""
     state: str = "alive"
+    """The node's state, such as `alive`, `suspect`, `gone` or `left`."""
     name: str = ""
+    """The node's human-readable name; empty in a simulation run."""
     id: str = ""
+    """The node's id; empty in a simulation run."""
     slots: int | None = None
+    """Number of shards that the node can run concurrently, if known."""
     used: int | None = None
+    """Number of shards running on the node, if known."""
     allocated: int = 0
-    """Shards that it holds, running or queued."""
+    """Number of shards that the node holds, whether running or queued."""
     charge: float | None = None
+    """Battery charge as a fraction of capacity, if known."""
     reserve: float | None = None
-    """Charge above the floor, as gossip has it: 0.15 stands for more."""
+    """Predicted battery charge above the floor, as advertised through gossip. 0.15 means 0.15 or
+    more.
+    """
     temperature_c: float | None = None
+    """The node's temperature in degrees Celsius, if known. For a daemon's peers, this is the
+    predicted peak.
+    """
     accusers: list[str] = []
+    """Keys of the nodes that suspect this node of having failed."""
     side: int = 0
-    """Of a partition: links between two sides have failed."""
+    """The side of a simulated network partition that the node is on. Links between different sides
+    are down.
+    """
 
 
 class SceneLink(msgspec.Struct, omit_defaults=True):
-    """What is known of a link beyond the plan."""
+    """The observed state of a link, which supplements the contact plan. Fields that have their
+    default value are omitted.
+    """
 
     a: str
+    """Key of the node at one end."""
     b: str
+    """Key of the node at the other end."""
     failed: bool = False
+    """Whether the link is known to be down."""
     standing: bool = False
+    """Whether this is a standing (persistent) link, which the contact plan does not predict."""
     rtt_ms: float | None = None
+    """Round-trip time of the link, if known."""
     bytes_s: float = 0
+    """Recent traffic on the link, in bytes per second."""
 
 
 class SceneState(msgspec.Struct):
-    """Of a daemon all nodes and links; of a run those that changed."""
+    """The state of nodes and links at one point in time. A daemon lists all of them; a simulation
+    run lists only those that changed since the previous state.
+    """
 
     at_s: float
+    """Time of the state, as a Unix timestamp."""
     nodes: list[SceneNode]
+    """The states of the nodes."""
     links: list[SceneLink]
+    """The states of the links about which more is known than the contact plan predicts."""
 
 
 class SceneEvent(msgspec.Struct):
-    """A mark on the time axis."""
+    """An event that is marked on the dashboard's timeline."""
 
     at_s: float
+    """Time of the event, as a Unix timestamp."""
     kind: str
+    """The type of event, such as `link-down` or `job-completed`."""
     text: str
+    """Short label that names the job, model, node or error code concerned."""
 
 
 class ShardBar(msgspec.Struct, array_like=True, gc=False):
-    """A run: [number, job, shard, node, origin, held, started, finished, code, version].
-
-    A later one of the same number replaces it.
+    """One run of a shard on a node, drawn as a bar on the dashboard's timeline. It is encoded as a
+    JSON array of its fields, in order.
     """
 
     number: int
+    """Identifier of the bar. A later bar with the same number replaces the earlier one."""
     job: str
+    """Id of the job that the shard belongs to."""
     shard: int
+    """Index of the shard within the job."""
     node: str
+    """Key of the node that holds the shard."""
     origin: Literal["accepted", "guest"]
-    """Of a job that this daemon leads, or run here for another."""
+    """`accepted` if this daemon coordinates the job; `guest` if it runs the shard for
+    another node.
+    """
     held_s: float
+    """Time at which the node accepted the shard, as a Unix timestamp."""
     started_s: float | None = None
+    """Time at which the shard started running, as a Unix timestamp; null if unknown."""
     finished_s: float | None = None
+    """Time at which the run ended, as a Unix timestamp; null while it continues."""
     code: str = ""
-    """Once it has finished: "ok", or why not."""
+    """`ok`, or the reason why the run ended without a result; empty while it continues."""
     version: int = 0
+    """Version of the shard history at which this bar last changed."""
 
 
 class SceneUpdate(msgspec.Struct, kw_only=True):
-    """What a page asks for first, and of a daemon again every few seconds."""
+    """The dashboard's main data set. The page loads it at startup, and polls a live daemon for it
+    every few seconds.
+    """
 
     title: str
+    """Heading of the page: the constellation, the catalog files, or the scenario and seed."""
     me: str = ""
-    """The daemon that answers; "" for a run."""
+    """Key of the daemon that answered; empty for a simulation run."""
     note: str = ""
+    """A notice for the viewer, for example that only the start of a run can be shown; usually
+    empty.
+    """
     start_s: float
+    """Time at which the daemon or run started, as a Unix timestamp."""
     now_s: float
+    """Current mission time, or the end of a finished run, as a Unix timestamp."""
     end_s: float
+    """End of the timeline, as a Unix timestamp: the end of the contact plan or of the run."""
     speed: float = 1.0
+    """Rate of the mission clock, in mission seconds per real second."""
     sky: str = ""
-    """Frames are out of date when it changes; "" without a plan."""
+    """Cache key of the orbit data: when it changes, cached frames are stale. Empty if there is no
+    contact plan.
+    """
     has_orbits: bool
+    """Whether site positions are available to draw."""
     routes: list[tuple[str, str]]
-    """Worth a look."""
+    """Suggested routes to display, as pairs of node or site keys."""
     states: list[SceneState]
+    """Node and link states in time order. A live daemon sends only the current state."""
     events: list[SceneEvent]
+    """The timeline events that are newer than the request's cursor."""
     shards: list[ShardBar]
+    """The shard runs that changed after the request's cursor."""
     cursors: SceneRequest = SceneRequest()
+    """The cursors to send with the next request."""
     has_more: bool = False
+    """Whether more shard runs are available immediately, using the new cursors."""
     faults: list[list[str]] | None = None
-    """Nodes and links that were failed by hand; null outside a laboratory."""
+    """Manually injected faults, each as the key of a node or the two keys of a link; null if fault
+    injection is unavailable.
+    """
 
 
 class RouteSpan(msgspec.Struct):
-    """The best path for some seconds, and why it came to be; no path is an empty one."""
+    """A short period during which the best path between two sites stays the same."""
 
     begin_s: float
+    """Start of the period, as a Unix timestamp."""
     finish_s: float
+    """End of the period, as a Unix timestamp."""
     path: list[str]
+    """Keys of the sites or nodes on the path; empty if there is no route."""
     rtt_ms: float | None
+    """Round-trip time at the start of the period; null if there is no route."""
     rtt_end_ms: float | None
+    """Round-trip time at the end of the period; null if there is no route."""
     why: str
+    """Human-readable reason why this path became the best one, or why there is no route."""
 
 
 class SceneRoute(msgspec.Struct):
-    """A route over five minutes."""
+    """The route between two sites during one five-minute frame."""
 
     spans: list[RouteSpan]
+    """Consecutive periods that cover the frame, each with its path."""
     basis: Literal["plan", "members", "standing"]
-    """Over all sites; over living nodes; or over links that no plan predicts, as they are now."""
+    """`plan` routes over all sites, `members` only over live nodes, and `standing` over the current
+    standing links, which no plan predicts.
+    """
     measured: list[tuple[float, float, bool]] = []
-    """Packets of a run: when each was sent, its latency in ms, and whether there and back."""
+    """Packets measured in a simulation run, each as its send time, its latency in milliseconds, and
+    whether that latency is a round trip.
+    """
 
 
 class PairReasons(msgspec.Struct):
-    """Why two sites are linked or not, and the second best path between them."""
+    """An explanation of the direct link between two sites, and their second-best path."""
 
     link: str
+    """Human-readable reason why the two sites are or are not directly linked."""
     next_best: list[str] = []
+    """Names of the sites on the second-best path; empty if there is none."""
     longer_ms: float | None = None
+    """Extra round-trip time of the second-best path over the best one; null if there is none."""

@@ -1,4 +1,4 @@
-"""A capability allows what its operator granted, and can only be narrowed."""
+"""A capability allows only what its operator granted, and attenuation can only restrict it."""
 
 from __future__ import annotations
 
@@ -12,13 +12,32 @@ from protocols.errors import InputError, MeshError
 from protocols.types import HOUR, SECOND, NodeId
 
 T0 = 1_767_268_800 * SECOND
-SEED, OTHER_SEED = bytes(range(32)), bytes(range(1, 33))
-ACME, RIVAL = Identity.from_seed(SEED).node_id, Identity.from_seed(OTHER_SEED).node_id
-CLIENT, THIEF = NodeId("12D3KooWClient"), NodeId("12D3KooWThief")
+"""The default time at which capabilities are checked."""
+
+SEED = bytes(range(32))
+"""Private key of the operator `ACME`."""
+
+OTHER_SEED = bytes(range(1, 33))
+"""Private key of the operator `RIVAL`."""
+
+ACME = Identity.from_seed(SEED).node_id
+"""Id of the operator that issues most of the test capabilities."""
+
+RIVAL = Identity.from_seed(OTHER_SEED).node_id
+"""Id of a second operator."""
+
+CLIENT = NodeId("12D3KooWClient")
+"""Peer id of the client that capabilities are issued to."""
+
+THIEF = NodeId("12D3KooWThief")
+"""Peer id of a client that presents another client's capability."""
+
 WIDE = CapabilityBounds(T0 + HOUR)
+"""Restrictions that consist only of an expiry one hour after `T0`."""
 
 
 def code(token: str, request: AccessRequest, shards: int = 1, now: int = T0) -> str:
+    """Return the error code with which a token is rejected for a request, or "ok"."""
     try:
         Capability.read(token, (RIVAL, ACME)).check(request, shards, now)
     except MeshError as error:
@@ -26,7 +45,11 @@ def code(token: str, request: AccessRequest, shards: int = 1, now: int = T0) -> 
     return "ok"
 
 
-SUBMIT, PUT = AccessRequest("submit", CLIENT, "onnx"), AccessRequest("put", CLIENT)
+SUBMIT = AccessRequest("submit", CLIENT, "onnx")
+"""A request by `CLIENT` to submit an ONNX job."""
+
+PUT = AccessRequest("put", CLIENT)
+"""A request by `CLIENT` to upload a blob."""
 
 
 def test_a_capability_holds_until_it_expires() -> None:
@@ -64,7 +87,7 @@ def test_each_bound_holds_when_granted_and_when_narrowed(
 
 
 def test_narrowing_never_widens() -> None:
-    """Nor does a fact that the narrowing client adds."""
+    """Neither a looser restriction nor a fact added by the holder extends a capability."""
     token = attenuate(
         attenuate(grant(SEED, WIDE), ACME, CapabilityBounds(slots=2)),
         ACME,
@@ -82,7 +105,8 @@ def test_narrowing_never_widens() -> None:
 
 
 def test_a_narrowed_capability_keeps_its_name() -> None:
-    first, second = grant(SEED, WIDE), grant(SEED, WIDE)
+    first = grant(SEED, WIDE)
+    second = grant(SEED, WIDE)
     names = [
         Capability.read(token, (ACME,)).name
         for token in (first, attenuate(first, ACME, CapabilityBounds(slots=2)), second)

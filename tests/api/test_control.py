@@ -1,4 +1,4 @@
-"""The control socket: its file, its refusals, and that no request harms the daemon."""
+"""Tests of the control socket: its file, its error responses and its handling of bad requests."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ Json = dict[str, Any]
 
 
 class FakeBackend:
-    """Answers each request with what its handler would be called with; fails on demand."""
+    """Fake API handlers that echo their arguments, or raise `failure` if it is set."""
 
     def __init__(self) -> None:
         self.failure: Exception | None = None
@@ -49,7 +49,9 @@ class FakeBackend:
         return special.get(handler.__qualname__, self.echo)
 
     def echo(self, **arguments: Any) -> Json:
-        """The fields of records among the other arguments; of bytes their number."""
+        """Return the arguments as one dict, with records flattened and bytes replaced by their
+        length.
+        """
         if self.failure is not None:
             raise self.failure
         answer: Json = {}
@@ -277,7 +279,7 @@ async def test_refusals_keep_their_code(tmp_path: Path, failure: MeshError, stat
         response = await client.get("/v1/status")
         assert refusal(response) == (status, failure.code)
         assert response.json()["error"]["message"] == failure.message
-        # A refused stream is refused before it begins.
+        # A streaming request fails with an HTTP status, before the stream starts.
         assert refusal(await client.get("/v1/jobs/abc/events")) == (status, failure.code)
         put = await client.put("/v1/blobs", content=b"x" * 1_000_000)
         assert refusal(put) == (status, failure.code)
@@ -313,7 +315,7 @@ async def test_stop_answers_first(tmp_path: Path) -> None:
     async with serving(tmp_path, backend) as client:
         assert (await client.post("/v1/stop")).json() == {}
         with patience.fail_after(2):
-            while not backend.stopped:  # noqa: ASYNC110 - a fake signals no one
+            while not backend.stopped:  # noqa: ASYNC110 - the fake has no event to wait on
                 await trio.sleep(0.01)
 
 
@@ -333,7 +335,7 @@ async def test_garbage_and_vanishing_clients_harm_no_one(tmp_path: Path) -> None
 
 
 async def test_a_blob_that_is_refused_once_it_is_read_keeps_its_code(tmp_path: Path) -> None:
-    """The store is full: that shows when the last byte has come."""
+    """A full store is detected only after the last byte of the upload has been read."""
 
     async def refuse(chunks: AsyncIterator[bytes]) -> Json:
         async for _ in chunks:

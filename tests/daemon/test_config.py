@@ -1,4 +1,4 @@
-"""Flag > MESHD_* > config.toml > default, and a clear error for an invalid value."""
+"""Flags override MESHD_* variables, config.toml and defaults, and invalid values are reported."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Markdown of the generated pages: tables, anchors, and what the source says of its constants."""
+"""Helpers for the generated pages: Markdown formatting, and reading values from the source."""
 
 from __future__ import annotations
 
@@ -11,16 +11,21 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).parents[2]
+"""The root folder of the repository."""
+
 GENERATED = "<!-- Written by `make docs` from {source}. Change that, not this page. -->"
+"""Template of the comment that marks a page as generated."""
 
 
 def page(title: str, source: str, *parts: str) -> str:
-    """A whole page. `source` names what it was made from."""
+    """Assemble a Markdown page from its title and parts, noting the `source` it is
+    generated from.
+    """
     return "\n\n".join([f"# {title}", GENERATED.format(source=source), *parts]) + "\n"
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """Rows under a head, without columns that are empty throughout."""
+    """Format a Markdown table, omitting the columns that are empty in every row."""
     body = list(rows)
     filled = [column for column in range(len(head)) if any(row[column] for row in body)]
     lines = [[row[column] for column in filled] for row in (head, ["---"] * len(head), *body)]
@@ -28,18 +33,18 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 def code(text: str) -> str:
-    """The text as code, or nothing."""
+    """Format text as inline code. Empty text stays empty."""
     return f"`{text}`" if text else ""
 
 
 def anchor(heading: str) -> str:
-    """The link target that GitHub gives a heading."""
+    """Return the URL fragment that GitHub generates for a heading."""
     kept = (letter for letter in heading.lower() if letter.isalnum() or letter in " -_")
     return "#" + "".join(kept).replace(" ", "-")
 
 
 def with_units(value: float, unit: str) -> str:
-    """A bound as people read it: 65,536 bytes are 64 KiB, 6,000,000,000 ns are 6 s."""
+    """Format a limit in a readable unit, such as 65,536 bytes as "64 KiB" or 6e9 ns as "6 s"."""
     if unit == "bytes":
         for size, name in ((30, "GiB"), (20, "MiB"), (10, "KiB")):
             if value >= 1 << size and value * 100 % (1 << size) == 0:
@@ -54,7 +59,7 @@ def with_units(value: float, unit: str) -> str:
 
 
 def constant(path: str) -> Any:
-    """The value of `package:NAME`, or the default of `package:Record.field`."""
+    """Return the value of `package:NAME`, or the default value of `package:Record.field`."""
     package, _, names = path.partition(":")
     name, _, field = names.partition(".")
     modules = [module for module, defined in _definitions(package) if name in defined]
@@ -65,7 +70,7 @@ def constant(path: str) -> Any:
 
 @cache
 def _definitions(package: str) -> list[tuple[str, frozenset[str]]]:
-    """Each module of a package with the constants and classes that it defines."""
+    """Return each module of a package with the names of the constants and classes it defines."""
     modules = []
     for path in sorted((ROOT / package.replace(".", "/")).rglob("*.py")):
         names: set[str] = set()
@@ -82,7 +87,7 @@ def _definitions(package: str) -> list[tuple[str, frozenset[str]]]:
 
 @cache
 def field_docs(record: type) -> dict[str, str]:
-    """What the source says below each field of a record, those that it inherits included."""
+    """Return the docstring of each documented field of a record, including inherited fields."""
     docs: dict[str, str] = {}
     for kind in reversed(record.__mro__):
         if not kind.__module__.startswith(("meshd.", "protocols.")):
@@ -97,5 +102,5 @@ def field_docs(record: type) -> dict[str, str]:
 
 
 def _cell(text: str) -> str:
-    """Text on one line, without the bar that would end the cell."""
+    """Format text as a table cell, by joining its lines and escaping vertical bars."""
     return " ".join(text.replace("|", "\\|").split())

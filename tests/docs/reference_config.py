@@ -1,4 +1,4 @@
-"""The page of a daemon's settings, from the record `Config`."""
+"""Generates the configuration page from the fields and docstrings of `Config`."""
 
 from __future__ import annotations
 
@@ -11,25 +11,28 @@ from meshd.config import LISTS, PREFIX, Config
 from tests.docs.markdown_tables import code, field_docs, page, table
 
 INTRODUCTION = """\
-A setting comes from the first of these that has it:
+Each setting is taken from the first of these sources that defines it:
 
 1. the flag of `meshd up`: `--blobs-max-mb 4096`
 2. the environment: `MESHD_BLOBS_MAX_MB=4096`
 3. `config.toml` in the daemon's home: `blobs_max_mb = 4096`
 4. the default below
 
-`meshd up` writes its flags to `config.toml`, except `--record`, `--epoch`, `--speed` and
-`--upsets`. `meshd config show` prints each value with its source.
+`meshd up` saves its flags to `config.toml`, so they also apply to later starts. The exceptions are
+`--record`, `--epoch`, `--speed` and `--upsets`. `meshd config show` prints each value with its
+source.
 
-The home is `--home`, else `$MESHD_HOME`, else `$XDG_DATA_HOME/meshd`, else
-`~/.local/share/meshd`."""
+The home is the folder in which a daemon keeps its state. It is the first of `--home`,
+`$MESHD_HOME`, `$XDG_DATA_HOME/meshd` and `~/.local/share/meshd` that is set."""
+"""The opening text of the configuration page."""
 
 
 SHORT = range(1, 1_024)
-"""Longest texts that are worth a mention: only a mistake is longer than the others allow."""
+"""The string length limits that the page mentions. Higher limits only guard against mistakes."""
 
 
 def render() -> str:
+    """Return the configuration page as Markdown."""
     docs = field_docs(Config)
     rows = [
         (
@@ -46,15 +49,16 @@ def render() -> str:
         "`meshd/config.py`",
         INTRODUCTION,
         table(("key", "flag", "default", "value", "meaning"), rows),
-        f"The environment variable of a key is `{PREFIX}` and the key in capitals. Lists ("
+        f"The environment variable for a key is `{PREFIX}` followed by the key in upper case. In a "
+        "variable, the values of a list ("
         + ", ".join(code(name) for name in LISTS)
-        + ") are separated by commas there. On the command line the flag is repeated, but for "
-        "`--stations A,B,C`.",
+        + ") are separated by commas. On the command line, repeat the flag for each value, except "
+        "in `--stations A,B,C`.",
     )
 
 
 def _flags() -> set[str]:
-    """Names of the options of `meshd up`."""
+    """Return the parameter names of the options of `meshd up`."""
     import typer
 
     import meshd.cli
@@ -73,7 +77,7 @@ def _default(field: types.Field) -> str:
 
 
 def describe(kind: types.Type) -> str:
-    """A type with its bounds, for people: `number, 0 to 90`."""
+    """Describe a type and its bounds in words, such as `number, 0 to 90`."""
     match kind:
         case types.UnionType(types=members):
             return " or ".join(describe(m) for m in members if not isinstance(m, types.NoneType))

@@ -1,4 +1,4 @@
-"""The page of the control API, from its OpenAPI description."""
+"""Generates the HTTP API page from the OpenAPI document and the docstrings of its records."""
 
 from __future__ import annotations
 
@@ -16,30 +16,49 @@ from tests.docs.markdown_tables import anchor, code, field_docs, page, table
 
 Json: TypeAlias = dict[str, Any]
 
+RECORDS = vars(scene_schema) | vars(job_schema) | vars(serving_schema) | vars(schema)
+"""The combined namespaces of the schema modules, for looking up a record class by name."""
+
 INTRODUCTION = """\
-A daemon answers HTTP on the Unix socket `api.sock` in its home. Everything that `meshd` does with a
-daemon goes through it.
+A daemon serves HTTP on the Unix socket `api.sock` in its home folder, called the control socket.
+The `meshd` command uses this API for everything that it does with a daemon.
 
 ```
 curl --unix-socket ~/.local/share/meshd/api.sock http://meshd/v1/status
 ```
 
-The socket belongs to the daemon's user, and who can open it may do everything. With `meshd up --api
-HOST:PORT` a daemon also answers on a port of its machine, where each request carries a capability
-(`Authorization: Bearer ...`, from `meshd operator admit`) that allows every GET, everything, or the
-routes of OpenAI's protocol alone.
+The socket belongs to the daemon's user, and anyone who can open it has full access. With `meshd up
+--api HOST:PORT`, the daemon also serves the API on a loopback TCP port. Each request there must
+carry a capability: an access token from `meshd operator admit`, sent as `Authorization: Bearer
+...`. A capability allows all GET requests, all requests, or only the OpenAI-compatible routes.
 
-`GET /v1/openapi.json` returns the same description for programs. Streams are lines of JSON, or
-server-sent events for clients that accept `text/event-stream`. A refusal is an
-[`ApiError`](#apierror) with a code from [Errors](errors.md)."""
+`GET /v1/openapi.json` returns the API's OpenAPI document. Streaming responses are newline-delimited
+JSON, or server-sent events if the client accepts `text/event-stream`. A failed request returns an
+[`ApiError`](#apierror) with one of the [error codes](errors.md).
+
+A field's name ends in its unit, such as `_ms` or `_km`. Unless stated otherwise, timestamps are ISO
+8601 in UTC, on the mission clock. Later versions may add fields to a response, so clients should
+ignore unknown ones. A request with an unknown field is rejected."""
+"""The opening text of the HTTP API page."""
+
+PATH_PARAMETERS = {
+    "cid": "The blob's content id.",
+    "job": "The job's id, or an unambiguous prefix of it.",
+    "letter": "The letter's id, as returned when it was sent.",
+    "model": "Name of the served model.",
+    "number": "The letter's number in the mailbox.",
+    "service": "Name of the service.",
+}
+"""Descriptions of the parameters in URL paths, which belong to no record and have no docstring."""
 
 
 def render() -> str:
+    """Return the HTTP API page as Markdown."""
     described = document(OPERATIONS)
     requests = [
         (f"{each.method} {path}", described["paths"][path][each.method.lower()], _meanings(each))
         for each in OPERATIONS
-        for path in [each.path.replace(":int", "").replace(":path", "")]
+        for path in [_path(each)]
     ]
     index = table(
         ("request", "what it does"),
@@ -58,11 +77,43 @@ def render() -> str:
     )
 
 
+def undescribed() -> list[str]:
+    """Return the fields and parameters of the API that have no description."""
+    described = document(OPERATIONS)
+    missing = [
+        f"{name}.{field}"
+        for name in described["components"]["schemas"]
+        for field, meaning in _field_meanings(RECORDS[name]).items()
+        if not meaning
+    ]
+    for operation in OPERATIONS:
+        meanings = _meanings(operation)
+        parameters = described["paths"][_path(operation)][operation.method.lower()]["parameters"]
+        missing += [
+            f"{operation.method} {_path(operation)}: {each['name']}"
+            for each in parameters
+            if not meanings.get(each["name"])
+        ]
+    return missing
+
+
+def _path(operation: Operation) -> str:
+    """Return an operation's path as OpenAPI writes it, without Starlette's type converters."""
+    return operation.path.replace(":int", "").replace(":path", "")
+
+
 def _meanings(operation: Operation) -> dict[str, str]:
-    """What the source says of each parameter of a query."""
+    """Return the descriptions of an operation's path and query parameters, by name."""
+    meanings = {name: text for name, text in PATH_PARAMETERS.items() if name in operation.types}
+    for record in operation.records.values():
+        meanings |= _field_meanings(record)
+    return meanings
+
+
+def _field_meanings(record: type) -> dict[str, str]:
+    """Return the docstring of each field of a record, or "" if it has none, by JSON key."""
     return {
         field.encode_name: field_docs(record).get(field.name, "")
-        for record in operation.records.values()
         for field in type_info(record).fields  # type: ignore[attr-defined]
     }
 
@@ -74,7 +125,7 @@ def _request(name: str, operation: Json, meanings: dict[str, str]) -> str:
             (
                 code(each["name"]),
                 _kind(each["schema"]),
-                "needed" if each["required"] else _default(each["schema"]),
+                "required" if each["required"] else _default(each["schema"]),
                 meanings.get(each["name"], ""),
             )
             for each in parameters
@@ -85,13 +136,13 @@ def _request(name: str, operation: Json, meanings: dict[str, str]) -> str:
         facts.append(f"Body: {_content(body['content'])}")
     for status, response in operation["responses"].items():
         if status != "default":
-            facts.append(f"Answer: {status}, {_content(response['content'])}")
+            facts.append(f"Response: {status}, {_content(response['content'])}")
     parts.append("  \n".join(facts))
     return "\n\n".join(parts)
 
 
 def _content(content: Json) -> str:
-    """What a body or an answer holds: a record, or its media type."""
+    """Describe the content of a request or response body, by its record type or media type."""
     ((media, described),) = content.items()
     if media == "application/json":
         return _kind(described["schema"])
@@ -101,8 +152,9 @@ def _content(content: Json) -> str:
 
 
 def _record(name: str, record: Json) -> str:
-    kind = (vars(scene_schema) | vars(job_schema) | vars(serving_schema) | vars(schema))[name]
-    docs = field_docs(kind)
+    """Return the page's section for one record, which is encoded as a JSON object or array."""
+    docs = _field_meanings(RECORDS[name])
+    forms = record.get("properties") or dict(zip(docs, record.get("prefixItems", ()), strict=True))
     parts = [f"### {name}"]
     if about := record.get("description"):
         parts.append(" ".join(about.split()))
@@ -112,9 +164,9 @@ def _record(name: str, record: Json) -> str:
             code(field),
             _kind(form),
             "" if field in required else _default(form),
-            docs.get(field, ""),
+            docs[field],
         )
-        for field, form in record.get("properties", {}).items()
+        for field, form in forms.items()
     ]
     if rows:
         parts.append(table(("field", "type", "default", "meaning"), rows))
@@ -129,7 +181,7 @@ def _default(kind: Json) -> str:
 
 
 def _kind(kind: Json) -> str:
-    """A JSON schema for people."""
+    """Describe a JSON schema in words, linking to any record that it refers to."""
     if reference := kind.get("$ref"):
         name = reference.rsplit("/", 1)[1]
         return f"[`{name}`]({anchor(name)})"

@@ -1,4 +1,4 @@
-"""The page of limits: values are read from the code, so a bound that moves takes its row along."""
+"""Generates the limits page. Values are read from the code, so the page cannot go stale."""
 
 from __future__ import annotations
 
@@ -8,296 +8,359 @@ from tests.docs.markdown_tables import code, constant, page, table, with_units
 
 
 class Limit(NamedTuple):
-    """A bound that a user can meet, and the code with which it refuses.
-
-    `name` is a constant of a package, whichever file has it: `meshd.forwarding:HELD_MAX`.
-    """
+    """One row of the limits page: a limit that users can reach."""
 
     what: str
+    """Description of the quantity that is limited."""
     name: str
+    """The constant as `package:NAME`, such as `meshd.forwarding:HELD_MAX`, in any module of it."""
     unit: str = ""
+    """Unit of the constant, such as "bytes" or "ns"; empty for a count."""
     refusal: str = ""
+    """The error code reported when the limit is exceeded; empty if there is none."""
 
 
 LIMITS: dict[str, tuple[Limit, ...]] = {
     "Packets and letters": (
+        Limit("payload of one packet", "protocols:PAYLOAD_BYTES_MAX", "bytes", "payload-too-large"),
+        Limit("hops that one packet may take", "protocols:HOP_LIMIT_MAX", "", "hop-limit"),
         Limit(
-            "payload of a packet",
-            "protocols:PAYLOAD_BYTES_MAX",
-            "bytes",
-            "payload-too-large",
+            "packets that a node stores for forwarding",
+            "meshd.forwarding:HELD_MAX",
+            "",
+            "store-full",
         ),
-        Limit("hops of a packet", "protocols:HOP_LIMIT_MAX", "", "hop-limit"),
-        Limit("packets in custody of a node", "meshd.forwarding:HELD_MAX", "", "store-full"),
         Limit(
-            "their payloads together",
+            "total payload of the packets that a node stores",
             "meshd.forwarding:HELD_BYTES_MAX",
             "bytes",
             "store-full",
         ),
         Limit(
-            "sent to one neighbour and not accepted yet",
+            "unacknowledged data in flight to one neighbour, for each priority",
             "meshd.forwarding:FLIGHT_BYTES_MAX",
             "bytes",
         ),
-        Limit("body of a letter", "protocols:LETTER_BYTES_MAX", "bytes", "letter-too-large"),
+        Limit("body of one letter", "protocols:LETTER_BYTES_MAX", "bytes", "letter-too-large"),
+        Limit("lifetime of a letter", "meshd.daemon:LIFETIME_MAX_S", "s", "bad-request"),
         Limit(
-            "lifetime of a letter",
-            "meshd.daemon:LIFETIME_MAX_S",
-            "s",
-            "bad-request",
-        ),
-        Limit(
-            "unread letters of one sender at one port",
+            "unread letters from one sender at one port",
             "meshd.letters:LANE_LETTERS_MAX",
             "",
             "port-full",
         ),
-        Limit("their bodies together", "meshd.letters:LANE_BYTES_MAX", "bytes", "port-full"),
         Limit(
-            "unread letters of one sender; and at one port (`port-full`)",
+            "total size of unread letters from one sender at one port",
+            "meshd.letters:LANE_BYTES_MAX",
+            "bytes",
+            "port-full",
+        ),
+        Limit(
+            "unread letters from one sender, or at one port (`port-full`)",
             "meshd.letters:SHARE_LETTERS_MAX",
             "",
             "share-full",
         ),
-        Limit("their bodies together", "meshd.letters:SHARE_BYTES_MAX", "bytes", "share-full"),
         Limit(
-            "unread letters; all these limits also hold for undelivered ones (`letters-full`)",
+            "total size of unread letters from one sender, or at one port",
+            "meshd.letters:SHARE_BYTES_MAX",
+            "bytes",
+            "share-full",
+        ),
+        Limit(
+            "unread letters in a mailbox (all mailbox limits also apply to the outbox, with "
+            "`letters-full`)",
             "meshd.letters:BOX_LETTERS_MAX",
             "",
             "mailbox-full",
         ),
-        Limit("their bodies together", "meshd.letters:BOX_BYTES_MAX", "bytes", "mailbox-full"),
+        Limit(
+            "total size of unread letters in a mailbox",
+            "meshd.letters:BOX_BYTES_MAX",
+            "bytes",
+            "mailbox-full",
+        ),
     ),
     "Jobs": (
-        Limit("job file", "meshd.jobfiles:DOCUMENT_BYTES_MAX", "bytes", "bad-job-file"),
-        Limit("shards of a job", "protocols:SHARDS_MAX", "", "bad-job"),
-        Limit("stages of a job beside its first", "protocols:STAGES_MAX", "", "bad-job"),
-        Limit("outputs that one shard takes", "protocols:INPUTS_MAX", "", "bad-job"),
-        Limit("files of a stage", "protocols:FILES_MAX", "", "bad-job"),
+        Limit("size of a job file", "meshd.jobfiles:DOCUMENT_BYTES_MAX", "bytes", "bad-job-file"),
+        Limit("shards in one job", "protocols:SHARDS_MAX", "", "bad-job"),
+        Limit("stages in one job, in addition to the first", "protocols:STAGES_MAX", "", "bad-job"),
         Limit(
-            "shards that start together as a pipeline; more run stage by stage",
+            "outputs of other shards that one shard reads", "protocols:INPUTS_MAX", "", "bad-job"
+        ),
+        Limit("files in one stage", "protocols:FILES_MAX", "", "bad-job"),
+        Limit(
+            "shards that are gang-scheduled as pipelines (larger jobs run stage by stage)",
             "meshd.jobs:PARTS_MAX",
         ),
+        Limit("running jobs that one daemon has accepted", "meshd.jobs:JOBS_MAX", "", "book-full"),
         Limit(
-            "jobs under way that one daemon accepted",
-            "meshd.jobs:JOBS_MAX",
-            "",
-            "book-full",
+            "jobs whose state a node replicates for other nodes", "meshd.jobs:REPLICATED_JOBS_MAX"
         ),
-        Limit("jobs whose state a node keeps for others", "meshd.jobs:REPLICATED_JOBS_MAX"),
-        Limit("nodes that keep the state of a job", "protocols:GUARDIANS_MAX", "", "bad-job"),
         Limit(
-            "shards a node takes beyond its slots",
+            "nodes that replicate the state of one job (guardians)",
+            "protocols:GUARDIANS_MAX",
+            "",
+            "bad-job",
+        ),
+        Limit(
+            "shards that a node queues beyond its slots",
             "meshd.placement:QUEUE_MAX",
             "",
             "queue-full",
         ),
         Limit("failures of one shard before its job fails", "meshd.jobs:FAILURES_MAX"),
-        Limit("standard error kept of a job", "meshd.jobs:LOG_CHARS_MAX", "characters"),
-        Limit("results that a node keeps", "meshd.jobs:RESULTS_MAX", "", "sink-full"),
-        Limit("services kept by one daemon", "meshd.jobs:SERVICES_MAX", "", "services-full"),
-        Limit("models a worker process keeps loaded", "meshd.workers:MODELS_MAX"),
-        Limit("their size together", "meshd.workers:BYTES_MAX", "bytes"),
+        Limit("standard error retained for one job", "meshd.jobs:LOG_CHARS_MAX", "characters"),
+        Limit("results that one node stores", "meshd.jobs:RESULTS_MAX", "", "sink-full"),
+        Limit("services on one daemon", "meshd.jobs:SERVICES_MAX", "", "services-full"),
+        Limit("models that a worker process keeps loaded", "meshd.workers:MODELS_MAX"),
+        Limit(
+            "total size of the models that a worker process keeps loaded",
+            "meshd.workers:BYTES_MAX",
+            "bytes",
+        ),
     ),
     "Blobs": (
-        Limit("blob", "protocols:BLOB_BYTES_MAX", "bytes", "blob-too-large"),
-        Limit("file, as parts", "protocols:FILE_BYTES_MAX", "bytes", "file-too-large"),
+        Limit("size of one blob", "protocols:BLOB_BYTES_MAX", "bytes", "blob-too-large"),
         Limit(
-            "blob that a client puts over libp2p",
+            "size of a file that is split into several blobs",
+            "protocols:FILE_BYTES_MAX",
+            "bytes",
+            "file-too-large",
+        ),
+        Limit(
+            "size of a blob that a client uploads over libp2p",
             "protocols:PUT_BYTES_MAX",
             "bytes",
             "blob-too-large",
         ),
-        Limit("blobs kept with `meshd blob keep`", "meshd.blobs:KEPT_MAX", "", "kept-full"),
-        Limit("blobs being fetched", "meshd.blobs:FETCHES_MAX", "", "fetches-full"),
-        Limit("of them, from one node at once; others wait", "meshd.blobs:FROM_ONE_MAX"),
+        Limit("blobs pinned with `meshd blob keep`", "meshd.blobs:KEPT_MAX", "", "kept-full"),
+        Limit("blob downloads in progress", "meshd.blobs:FETCHES_MAX", "", "fetches-full"),
+        Limit("concurrent blob downloads from one node (others wait)", "meshd.blobs:FROM_ONE_MAX"),
     ),
     "Links and gossip": (
-        Limit("frame on a link", "protocols:FRAME_BYTES_MAX", "bytes", "frame-too-long"),
         Limit(
-            "links of a daemon",
-            "meshd.adapters:TransportLimits.links_max",
-            "",
-            "too-many-links",
+            "size of one frame on a link", "protocols:FRAME_BYTES_MAX", "bytes", "frame-too-long"
         ),
         Limit(
-            "connections with one peer",
-            "meshd.adapters:TransportLimits.connections_per_node_max",
+            "links of one daemon", "meshd.adapters:TransportLimits.links_max", "", "too-many-links"
         ),
-        Limit("streams with one peer", "meshd.adapters:STREAMS_PER_PEER_MAX"),
         Limit(
-            "received from one peer and not read yet",
-            "meshd.adapters:UNREAD_PER_PEER_MAX",
+            "connections with one peer", "meshd.adapters:TransportLimits.connections_per_node_max"
+        ),
+        Limit("libp2p streams with one peer", "meshd.adapters:STREAMS_PER_PEER_MAX"),
+        Limit("unread data received from one peer", "meshd.adapters:UNREAD_PER_PEER_MAX", "bytes"),
+        Limit(
+            "standing links (`meshd connect`)", "meshd.forwarding:STANDING_MAX", "", "standing-full"
+        ),
+        Limit("bootstrap addresses", "meshd.forwarding:BOOTSTRAP_MAX", "", "bootstrap-full"),
+        Limit(
+            "received frames queued for processing, before backpressure pauses the links",
+            "meshd.daemon:INBOX_FRAMES_MAX",
+        ),
+        Limit(
+            "total size of the received frames queued for processing",
+            "meshd.daemon:INBOX_BYTES_MAX",
             "bytes",
         ),
         Limit(
-            "standing links (`meshd connect`)",
-            "meshd.forwarding:STANDING_MAX",
-            "",
-            "standing-full",
-        ),
-        Limit("bootstrap addresses", "meshd.forwarding:BOOTSTRAP_MAX", "", "bootstrap-full"),
-        Limit("frames waiting for the node; then links wait", "meshd.daemon:INBOX_FRAMES_MAX"),
-        Limit("their size together", "meshd.daemon:INBOX_BYTES_MAX", "bytes"),
-        Limit(
-            "rows waiting for the store; then links wait",
+            "uncommitted database writes, before backpressure pauses the links",
             "meshd.daemon:UNCOMMITTED_BYTES_MAX",
             "bytes",
         ),
-        Limit("nodes that are dialled back", "meshd.forwarding:CALLERS_MAX"),
-        Limit("signed statements held", "meshd.gossip:TABLE_MAX", "", "gossip-table-full"),
+        Limit("nodes that are remembered for dialling back", "meshd.forwarding:CALLERS_MAX"),
+        Limit(
+            "signed statements in the gossip table",
+            "meshd.gossip:TABLE_MAX",
+            "",
+            "gossip-table-full",
+        ),
     ),
     "Requests": (
         Limit(
-            "body of a request to the control API, blobs aside",
+            "body of a control API request, other than a blob",
             "meshd.api:BODY_BYTES_MAX",
             "bytes",
             "body-too-large",
         ),
-        Limit("query of a request", "meshd.api:QUERY_BYTES_MAX", "bytes", "bad-request"),
-        Limit("clients that follow events", "meshd.api:FOLLOWERS_MAX", "", "watchers-full"),
+        Limit("query string of a request", "meshd.api:QUERY_BYTES_MAX", "bytes", "bad-request"),
+        Limit("clients that follow the event log", "meshd.api:FOLLOWERS_MAX", "", "watchers-full"),
         Limit(
-            "clients that wait for mail, a receipt, a job or its log, each; at most an eighth of "
-            "the open files",
+            "clients blocked on each of mail, receipts, jobs and logs (at most an eighth of the "
+            "open file limit)",
             "meshd.api:WAITERS_MAX",
             "",
             "watchers-full",
         ),
-        Limit("events kept for `meshd events`", "meshd.daemon:ROWS_MAX"),
+        Limit("events retained for `meshd events`", "meshd.daemon:ROWS_MAX"),
+        Limit("concurrent requests from libp2p clients", "meshd.adapters:REQUESTS_MAX", "", "busy"),
         Limit(
-            "requests of clients over libp2p",
-            "meshd.adapters:REQUESTS_MAX",
-            "",
-            "busy",
-        ),
-        Limit(
-            "of them, from one peer",
+            "concurrent requests from one libp2p client",
             "meshd.adapters:REQUESTS_PER_PEER_MAX",
             "",
             "busy",
         ),
-        Limit("of them, blobs being put", "meshd.adapters:PUTS_MAX", "", "busy"),
+        Limit("concurrent blob uploads from libp2p clients", "meshd.adapters:PUTS_MAX", "", "busy"),
     ),
-    "Sky and routes": (
-        Limit("satellites in a sky", "meshd.sky:SATELLITES_MAX", "", "bad-shell"),
+    "Constellations and routes": (
+        Limit("satellites in a constellation", "meshd.sky:SATELLITES_MAX", "", "bad-shell"),
         Limit(
-            "element sets in a file",
-            "meshd.sky:CATALOG_ELEMENTS_MAX",
-            "",
-            "catalog-too-large",
+            "element sets in one file", "meshd.sky:CATALOG_ELEMENTS_MAX", "", "catalog-too-large"
         ),
         Limit(
-            "states of all ephemerides together",
+            "state vectors in all ephemerides together",
             "meshd.sky:STATES_MAX",
             "",
             "ephemeris-too-large",
         ),
         Limit(
-            "satellites up to which several shells are linked by `fitted` unless asked",
+            "satellites up to which a constellation of several shells uses the `fitted` policy by "
+            "default",
             "meshd.contacts:FITTED_MAX",
         ),
-        Limit("contacts of a plan", "meshd.contacts:CONTACTS_MAX", "", "plan-too-large"),
-        Limit("lines of an ION plan", "meshd.interchange:LINES_MAX", "", "plan-too-large"),
-        Limit("span of a question", "meshd.contacts:SPAN_MAX_NS", "ns", "bad-duration"),
+        Limit("contacts in one contact plan", "meshd.contacts:CONTACTS_MAX", "", "plan-too-large"),
+        Limit("lines in an ION contact plan", "meshd.interchange:LINES_MAX", "", "plan-too-large"),
+        Limit("time span of one query", "meshd.contacts:SPAN_MAX_NS", "ns", "bad-duration"),
         Limit(
-            "memory that a plan needs for each site and hour",
+            "memory budgeted for a contact plan, per site and hour",
             "meshd.adapters:SITE_HOUR_BYTES",
             "bytes",
             "plan-too-large",
         ),
         Limit(
-            "a file of orbits, unpacked",
+            "size of an orbit file after decompression",
             "meshd.adapters:FILE_BYTES_MAX",
             "bytes",
             "unreadable-file",
         ),
-        Limit("members of a scenario with cables", "sim.scenario:CABLED_MAX", "", "bad-scenario"),
         Limit(
-            'nodes of a scenario without `roster = "all"`',
+            "members of a scenario that uses cables", "sim.scenario:CABLED_MAX", "", "bad-scenario"
+        ),
+        Limit(
+            'nodes in a scenario without `roster = "all"`',
             "sim.scenario:GOSSIPING_MAX",
             "",
             "bad-scenario",
         ),
         Limit("alternative routes (`--k`)", "meshd.routing:ALTERNATIVES_MAX", "", "bad-count"),
         Limit(
-            "new elements may count from at most so far ahead",
+            "how far in the future new orbital elements may take effect",
             "meshd.sky:AHEAD_MAX_NS",
             "ns",
             "bad-time",
         ),
     ),
     "Served models": (
-        Limit("models that a daemon keeps", "meshd.daemon:MODELS_MAX", "", "services-full"),
-        Limit("places of a model", "meshd.api:PLACES_MAX", "", "bad-request"),
-        Limit("daemons that use a model", "meshd.serving:CLIENTS_MAX", "", "not-running"),
-        Limit("stages of a decoder", "protocols:MODEL_STAGES_MAX", "", "bad-model"),
-        Limit("a whole model, or a stage", "protocols:BLOB_BYTES_MAX", "bytes", "file-too-large"),
-        Limit("a frame, or its answer", "protocols:TENSORS_BYTES_MAX", "bytes", "bad-input"),
-        Limit("frames of a client under way", "meshd.api:WINDOW_MAX", "", "bad-request"),
-        Limit("streams and answers at a daemon", "meshd.daemon:SESSIONS_MAX", "", "watchers-full"),
-        Limit("replicas for each slot", "meshd.daemon:REPLICAS_A_SLOT_MAX", "", "replicas-full"),
-        Limit("requests that wait at a replica", "meshd.daemon:QUEUED_MAX", "", "replica-busy"),
-        Limit("answers at a stage", "meshd.daemon:ANSWERS_MAX", "", "replica-busy"),
+        Limit("models that one daemon controls", "meshd.daemon:MODELS_MAX", "", "services-full"),
+        Limit("places over which one model is served", "meshd.api:PLACES_MAX", "", "bad-request"),
+        Limit("daemons that use one model", "meshd.serving:CLIENTS_MAX", "", "not-running"),
+        Limit("pipeline stages of a language model", "protocols:MODEL_STAGES_MAX", "", "bad-model"),
+        Limit(
+            "size of an unsplit model, or of one stage",
+            "protocols:BLOB_BYTES_MAX",
+            "bytes",
+            "file-too-large",
+        ),
+        Limit(
+            "size of one frame or of its answer",
+            "protocols:TENSORS_BYTES_MAX",
+            "bytes",
+            "bad-input",
+        ),
+        Limit("frames that one client has in flight", "meshd.api:WINDOW_MAX", "", "bad-request"),
+        Limit(
+            "frame streams and chat responses in progress at one daemon",
+            "meshd.daemon:SESSIONS_MAX",
+            "",
+            "watchers-full",
+        ),
+        Limit(
+            "replicas for each slot of a node",
+            "meshd.daemon:REPLICAS_A_SLOT_MAX",
+            "",
+            "replicas-full",
+        ),
+        Limit("requests queued at one replica", "meshd.daemon:QUEUED_MAX", "", "replica-busy"),
+        Limit(
+            "chat responses that one stage generates concurrently",
+            "meshd.daemon:ANSWERS_MAX",
+            "",
+            "replica-busy",
+        ),
     ),
     "Tunnels": (
-        Limit("streams of a daemon", "meshd.daemon:STREAMS_MAX", "", "streams-full"),
-        Limit("of them with one node", "meshd.daemon:FROM_ONE_MAX", "", "streams-full"),
-        Limit("unread bytes of a stream", "protocols:WINDOW_BYTES", "bytes"),
-        Limit("silence of a stream", "meshd.streams:SILENCE_MAX_NS", "ns", "time-out"),
+        Limit("streams on one daemon", "meshd.daemon:STREAMS_MAX", "", "streams-full"),
+        Limit("streams with one other node", "meshd.daemon:FROM_ONE_MAX", "", "streams-full"),
+        Limit("unread data in one stream (the receive window)", "protocols:WINDOW_BYTES", "bytes"),
+        Limit(
+            "time without a response before a stream fails",
+            "meshd.streams:SILENCE_MAX_NS",
+            "ns",
+            "time-out",
+        ),
         Limit("exposed targets", "meshd.daemon:EXPOSURES_MAX", "", "exposures-full"),
     ),
     "Studies": (
         Limit("cities", "sim.research:CITIES_MAX", "", "bad-count"),
-        Limit("pairs of a demand", "sim.research:PAIRS_MAX", "", "bad-demand"),
-        Limit("paths of a pair", "sim.research:PATHS_MAX", "", "bad-count"),
-        Limit("instants of traffic", "sim.research:INSTANTS_MAX", "", "bad-step"),
-        Limit("pairs times instants", "sim.research:PAIR_ROWS_MAX", "", "study-too-large"),
         Limit(
-            "`--optimum links`: sources times arcs",
+            "source and destination pairs in a traffic demand",
+            "sim.research:PAIRS_MAX",
+            "",
+            "bad-demand",
+        ),
+        Limit("paths for each pair", "sim.research:PATHS_MAX", "", "bad-count"),
+        Limit("time steps in a traffic study", "sim.research:INSTANTS_MAX", "", "bad-step"),
+        Limit(
+            "pairs multiplied by time steps", "sim.research:PAIR_ROWS_MAX", "", "study-too-large"
+        ),
+        Limit(
+            "sources multiplied by directed links, with `--optimum links`",
             "sim.research:ARC_FLOWS_MAX",
             "",
             "study-too-large",
         ),
-        Limit("packets held against flows", "sim.research:PACKETS_MAX", "", "bad-count"),
-        Limit("terminals", "sim.research:TERMINALS_MAX", "", "bad-count"),
-        Limit("their slots", "sim.research:SLOTS_MAX", "", "bad-step"),
         Limit(
-            "followed terminals times slots",
+            "packets simulated to check a flow result", "sim.research:PACKETS_MAX", "", "bad-count"
+        ),
+        Limit("user terminals", "sim.research:TERMINALS_MAX", "", "bad-count"),
+        Limit("time slots in a study of terminals", "sim.research:SLOTS_MAX", "", "bad-step"),
+        Limit(
+            "individually followed terminals multiplied by time slots",
             "sim.research:FOLLOWED_ROWS_MAX",
             "",
             "study-too-large",
         ),
-        Limit("steps of a path's trace", "sim.research:STEPS_MAX", "", "bad-step"),
-        Limit("lines for Mahimahi", "sim.research:OPPORTUNITIES_MAX", "", "study-too-large"),
+        Limit("time steps in a path trace", "sim.research:STEPS_MAX", "", "bad-step"),
+        Limit("lines in a Mahimahi trace", "sim.research:OPPORTUNITIES_MAX", "", "study-too-large"),
     ),
     "Operators": (
-        Limit("operators that a daemon trusts", "meshd.trust:OPERATORS_MAX", "", "bad-trust"),
+        Limit("operators that one daemon trusts", "meshd.trust:OPERATORS_MAX", "", "bad-trust"),
         Limit(
-            "revoked certificates of an operator",
-            "protocols:REVOKED_MAX",
-            "",
-            "revocations-full",
+            "revoked certificates of one operator", "protocols:REVOKED_MAX", "", "revocations-full"
         ),
-        Limit("capability", "protocols:CAPABILITY_CHARS_MAX", "characters"),
+        Limit("length of a capability token", "protocols:CAPABILITY_CHARS_MAX", "characters"),
     ),
 }
+"""The documented limits, grouped by section of the page."""
 
 INTRODUCTION = """\
-Every queue, table and message has a bound. What exceeds one is refused with a code
-([Errors](errors.md)) or waits; nothing grows without end. What an operator may set (slots, disk for
-blobs, size of a recording) is in [Configuration](config.md). Bounds of single fields of messages
-are in [Protocol](protocol.md)."""
+Every queue, table and message has a maximum size, so nothing grows without bound. A request that
+would exceed a limit either waits or is rejected with an [error code](errors.md). The limits on this
+page are fixed. The configurable ones (slots, disk space for blobs and the size of a recording) are
+in [Configuration](config.md), and the limits on individual message fields are in
+[Protocol](protocol.md)."""
+"""The opening text of the limits page."""
 
 
 def render() -> str:
+    """Return the limits page as Markdown."""
     sections = [
         part
         for title, limits in LIMITS.items()
         for part in (
             f"## {title}",
             table(
-                ("limit", "value", "refused with"),
+                ("limit", "value", "error code"),
                 (
                     (limit.what, with_units(constant(limit.name), limit.unit), code(limit.refusal))
                     for limit in limits

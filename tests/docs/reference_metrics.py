@@ -1,4 +1,4 @@
-"""The page of metrics: each call in the daemon that names one."""
+"""Generates the metrics page from the calls in the daemon's source that define metrics."""
 
 from __future__ import annotations
 
@@ -9,20 +9,23 @@ from pathlib import Path
 from tests.docs.markdown_tables import code, page, table
 
 SOURCE = Path("meshd/daemon/handlers/metrics.py")
+"""The module that defines the daemon's metrics, relative to the repository root."""
 
 INTRODUCTION = """\
-`meshd up --metrics 127.0.0.1:9469` answers Prometheus at `/metrics`, without a password. The
-control socket has the same at `GET /metrics`.
+`meshd up --metrics 127.0.0.1:9469` serves Prometheus metrics at `/metrics` on that port, without
+authentication. The same metrics are always available on the control socket:
 
 ```
 curl --unix-socket ~/.local/share/meshd/api.sock http://meshd/metrics
 ```
 
-The usual `process_*` metrics of the Prometheus client (memory, processor time, open files) come
-with these. Names end in their unit where they have one."""
+Besides the metrics below, the daemon exports the Prometheus client's standard `process_*` metrics
+(memory, CPU time and open files). If a metric has a unit, its name includes that unit."""
+"""The opening text of the metrics page."""
 
 
 def render() -> str:
+    """Return the metrics page as Markdown."""
     tree = ast.parse((Path(__file__).parents[2] / SOURCE).read_text(encoding="utf-8"))
     rows = sorted(_metrics(tree))
     head = ("metric", "type", "labels", "meaning")
@@ -30,7 +33,7 @@ def render() -> str:
 
 
 def _metrics(tree: ast.AST) -> Iterator[tuple[str, str, str, str]]:
-    """Name as it is scraped, type, labels and meaning of each."""
+    """Yield the exported name, type, labels and help text of each metric that a module defines."""
     for call in ast.walk(tree):
         if not isinstance(call, ast.Call) or len(call.args) < 2:
             continue

@@ -1,4 +1,4 @@
-"""Generated pages are as the code is now, and no code of an error is without its explanation."""
+"""The generated pages match the code, and every error code and API field has a description."""
 
 from __future__ import annotations
 
@@ -8,11 +8,15 @@ from pathlib import Path
 import pytest
 
 from tests.docs.reference_errors import CODES, raised_codes
+from tests.docs.reference_http_api import undescribed
 from tests.docs.reference_limits import LIMITS
 from tests.docs.reference_pages import PAGES, REFERENCE
 
 ROOT = Path(__file__).parents[2]
+"""The root folder of the repository."""
+
 EXPLAINED = [code for codes in CODES.values() for code in codes]
+"""The error codes that the errors page lists, including any duplicates."""
 
 
 @pytest.mark.parametrize("name", PAGES)
@@ -28,7 +32,11 @@ def test_every_code_of_an_error_is_explained_once() -> None:
 def test_every_explained_code_is_in_the_source() -> None:
     source = "\n".join(_sources())
     refusals = {limit.refusal for limits in LIMITS.values() for limit in limits if limit.refusal}
-    assert [code for code in {*EXPLAINED, *refusals} if f'"{code}"' not in source] == []
+    assert [code for code in sorted({*EXPLAINED, *refusals}) if f'"{code}"' not in source] == []
+
+
+def test_every_field_and_parameter_of_the_http_api_is_described() -> None:
+    assert undescribed() == []
 
 
 def _sources() -> Iterator[str]:

@@ -1,0 +1,47 @@
+"""The types that the control API's records share: aliases, the error body and base requests."""
+
+from __future__ import annotations
+
+from typing import Annotated, Any, Literal, TypeAlias
+
+import msgspec
+from msgspec import Meta
+
+JsonObject: TypeAlias = dict[str, Any]
+"""A JSON object whose keys depend on the request, such as a route, a timeline or an event."""
+
+NonEmpty: TypeAlias = Annotated[str, Meta(min_length=1)]
+"""A string of at least one character."""
+
+MemberState: TypeAlias = Literal["alive", "dark", "suspect", "gone", "left"]
+"""The membership state of a node, as seen by one daemon.
+
+`dark`: the contact plan gives the node no contact at present. `suspect`: a neighbour suspects that
+it has failed. `gone`: it is suspected and no route reaches it, so it is declared dead. `left`: it
+announced its shutdown.
+"""
+
+
+class ApiError(msgspec.Struct):
+    """The body of an error response."""
+
+    error: dict[Literal["code", "message"], str]
+    """A stable `code` for programs, and a `message` for people."""
+
+
+class Request(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """An empty request body. Every other request record extends this one."""
+
+
+class NodeRequest(Request, frozen=True):
+    """A request that names one node."""
+
+    node: str
+    """Name, site or id of the node."""
+
+
+class FollowRequest(Request, frozen=True):
+    """Query of a stream that can stay open for new entries."""
+
+    follow: Literal["yes", "no"] = "no"
+    """`yes` keeps the stream open and sends new entries as they occur, like `tail -f`."""

@@ -1,0 +1,496 @@
+"""Explanations of the error codes of the daemon, its links and its constellation."""
+
+MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
+    "Commands and settings": {
+        "usage": ("An option or argument is invalid.", "See the command's `--help`."),
+        "bad-config": (
+            "A setting is unknown or has an invalid value.",
+            "Fix the setting that the message names; see [Configuration](config.md).",
+        ),
+        "bad-output": (
+            "The output path cannot be written, or already exists.",
+            "Choose a new folder or file.",
+        ),
+        "unreadable-file": (
+            "A file cannot be read, or is too large.",
+            "Check its path and permissions.",
+        ),
+        "unwritable-file": (
+            "A file cannot be written.",
+            "Check the folder, its permissions and the free space.",
+        ),
+        "time-out": (
+            "No response arrived before the timeout.",
+            "Retry, with a longer timeout if the command has one.",
+        ),
+    },
+    "The daemon and its home": {
+        "no-daemon": (
+            "No daemon is running in this home folder.",
+            "Start one with `meshd up`, or select another home with `--home`.",
+        ),
+        "daemon-unreachable": (
+            "The daemon's socket or port does not accept connections.",
+            "Run `meshd doctor` to find out why.",
+        ),
+        "daemon-gone": (
+            "The daemon stopped before it had responded.",
+            "Restart it and repeat the command; it resumes its work.",
+        ),
+        "home-in-use": (
+            "Another daemon is running in this home folder.",
+            "Stop it with `meshd down`, or give each daemon its own home.",
+        ),
+        "bad-home": (
+            "The home folder cannot be created or used.",
+            "Check its path and permissions.",
+        ),
+        "bad-runtime-folder": (
+            "The home's path is too long for a Unix socket, and no private folder is available "
+            "instead.",
+            "Choose a home with a shorter path.",
+        ),
+        "cannot-listen": (
+            "The address is in use, or does not belong to this machine.",
+            "Choose another port or address.",
+        ),
+        "key-permissions": (
+            "Other users can read the node's private key.",
+            "Run `chmod 600` on it. If it may have been read, start with a new home.",
+        ),
+        "key-corrupt": (
+            "The node's private key cannot be parsed.",
+            "Restore it from a backup, or move it away, which gives the node a new id.",
+        ),
+        "store-newer": (
+            "The database was written by a newer version of meshd.",
+            "Run that version.",
+        ),
+        "disk-full": (
+            "The disk that holds the home folder is full.",
+            "Free some space; the daemon resumes automatically.",
+        ),
+        "store-locked": (
+            "Another program has locked `store.db`.",
+            "Wait for that program, or stop it.",
+        ),
+        "not-stored": (
+            "The database became full or locked during this request, which is still queued in "
+            "memory.",
+            "Do not repeat the request, unless the daemon stops before the write succeeds.",
+        ),
+        "store-lost": (
+            "`store.db` is missing or empty, although this home had one before.",
+            "Restore it from a backup, or run `meshd up --new-store`.",
+        ),
+        "store-failed": (
+            "A write to the disk failed.",
+            "Check the disk and its free space, then restart the daemon.",
+        ),
+        "store-full": (
+            "There is no room for the blob or packet.",
+            "Raise `blobs_max_mb`, unpin some blobs, or retry later.",
+        ),
+        "bad-updates": (
+            "The saved updates of orbital elements cannot be read.",
+            "Delete the file that the message names, and load the elements again.",
+        ),
+        "busy": ("The daemon is handling its maximum number of requests.", "Retry later."),
+        "watchers-full": (
+            "Too many clients are waiting on this daemon or streaming from it.",
+            "Close one of them.",
+        ),
+    },
+    "Requests to the control API": {
+        "bad-request": (
+            "A parameter is missing, unknown or out of range.",
+            "Fix the parameter that the message names; see [HTTP API](http-api.md).",
+        ),
+        "bad-method": (
+            "The path does not support this HTTP method.",
+            "See [HTTP API](http-api.md).",
+        ),
+        "unknown-path": ("The API has no such path.", "See [HTTP API](http-api.md)."),
+        "body-too-large": (
+            "The request body exceeds the size limit.",
+            "Upload large data as a blob.",
+        ),
+        "client-gone": (
+            "The client disconnected before its request was complete.",
+            "Resend the request.",
+        ),
+        "no-files": (
+            "The daemon has run out of file descriptors.",
+            "Close some clients, or raise the limit (`ulimit -n`).",
+        ),
+        "no-capability": (
+            "The request needs a capability (an access token from an operator).",
+            "Create one with `meshd operator admit` or `grant`, and set `MESHD_CAPABILITY`.",
+        ),
+        "bad-capability": (
+            "The capability is malformed, or was not signed by an operator that the daemon trusts.",
+            "Ask the operator for a new one.",
+        ),
+        "foreign-origin": (
+            "The dashboard or a model was requested under another host name, or by a web page of "
+            "another origin.",
+            "Use 127.0.0.1 or localhost. From another machine, tunnel with `ssh -L`.",
+        ),
+        "no-laboratory": (
+            "This daemon cannot inject a fault into that node or link.",
+            "Use the demo, or start the daemon with `--emulate-light` to fail its own links.",
+        ),
+        "capability-refused": (
+            "The capability does not allow this request, or has expired.",
+            "Ask the operator for one with more rights.",
+        ),
+        "internal": (
+            "The daemon hit a bug.",
+            "Report it, with the traceback from `daemon.log` in its home.",
+        ),
+    },
+    "Nodes and links": {
+        "unknown-node": (
+            "No node with this name or id is known.",
+            "List the nodes with `meshd nodes`.",
+        ),
+        "ambiguous-node": ("Several nodes have this name.", "Use the node's id."),
+        "bad-node-id": (
+            "The text is not a valid node id.",
+            "Copy the id from `meshd id` on that node.",
+        ),
+        "bad-address": (
+            "The address is malformed, or no address is known.",
+            "Write it as `/ip4/192.0.2.7/tcp/4001/p2p/ID`.",
+        ),
+        "address-without-id": (
+            "The address does not include a node id.",
+            "Append `/p2p/ID`, with the id from `meshd id` on that node.",
+        ),
+        "own-address": ("The address is this daemon's own.", "Use the address of another daemon."),
+        "own-node": ("The node is this daemon itself.", "Name another node."),
+        "dial-timeout": (
+            "The connection attempt timed out.",
+            "Check that the daemon listens at that address, and check the firewall.",
+        ),
+        "dial-refused": (
+            "The connection was refused: nothing listens at the address.",
+            "Check that the daemon is running, and check the port.",
+        ),
+        "unknown-host": (
+            "The host name in the address does not resolve.",
+            "Check the name and your DNS settings.",
+        ),
+        "dial-unreachable": (
+            "The address cannot be reached.",
+            "Check that the daemon is running and listens at that address.",
+        ),
+        "dial-closed": (
+            "The other end closed the connection, or does not speak libp2p.",
+            "Check the address.",
+        ),
+        "dial-failed": (
+            "The connection attempt failed for another reason.",
+            "See the message for the cause.",
+        ),
+        "noise-failed": (
+            "The other end did not complete the Noise handshake.",
+            "Check the address.",
+        ),
+        "protocol-unsupported": (
+            "The other end is a libp2p node, but not meshd.",
+            "Check the address.",
+        ),
+        "id-mismatch": (
+            "The node at the address has a different id than the address states.",
+            "Copy the address from `meshd id` on the intended node.",
+        ),
+        "function-mismatch": (
+            "The other node uses a different custom link policy or routing rule.",
+            "Give all nodes the same file and function.",
+        ),
+        "version-mismatch": (
+            "The two nodes use incompatible versions of the link protocol.",
+            "Run the same version of meshd on both.",
+        ),
+        "too-many-links": (
+            "The daemon has its maximum number of links.",
+            "Close one with `meshd disconnect`.",
+        ),
+        "bootstrap-full": (
+            "The list of bootstrap addresses is full.",
+            "Remove one with `meshd bootstrap rm`.",
+        ),
+        "no-contact-yet": (
+            "The packet would wait for a contact for longer than the command's timeout.",
+            "Run `meshd links` to see when the next contact begins.",
+        ),
+    },
+    "Operators and certificates": {
+        "no-certificate": (
+            "The mesh requires certificates, and this node has none.",
+            "Run `meshd operator sign`, then `meshd up --certificate`.",
+        ),
+        "bad-certificate": (
+            "The file is not a certificate, or its signature is invalid.",
+            "Ask the operator for a new certificate.",
+        ),
+        "certificate-mismatch": (
+            "The certificate belongs to another node.",
+            "Ask the operator to sign this node's id.",
+        ),
+        "not-trusted": (
+            "The certificate was signed by an operator that the verifying node does not trust.",
+            "Add the operator with `--trust`.",
+        ),
+        "not-allowed": (
+            "The node is not on the daemon's allow-list.",
+            "Ask that daemon's operator to add it.",
+        ),
+        "certificate-not-yet": ("The certificate is not valid yet.", "Check the clock, or wait."),
+        "certificate-expired": (
+            "The certificate has expired.",
+            "Ask the operator for a new certificate.",
+        ),
+        "certificate-revoked": (
+            "The operator has revoked the certificate.",
+            "Contact the operator.",
+        ),
+        "site-mismatch": (
+            "The node is configured for a different site than the one in its certificate.",
+            "Correct `--satellite` or `--city`, or ask for a new certificate.",
+        ),
+        "bad-trust": (
+            "A trust file cannot be read, or two trust files conflict.",
+            "Fix the file and line that the message names.",
+        ),
+        "no-operator": (
+            "The folder does not contain an operator.",
+            "Create one with `meshd operator init`.",
+        ),
+        "operator-exists": ("The folder already contains an operator.", "Choose another name."),
+        "bad-book": (
+            "The operator's list of issued certificates cannot be read.",
+            "Restore it from a backup: serial numbers must never be reused.",
+        ),
+        "unknown-certificate": (
+            "The operator has not issued such a certificate.",
+            "List the certificates with `meshd operator show`.",
+        ),
+        "revocations-full": (
+            "The operator's revocation list is full.",
+            "Wait until the oldest revoked certificates expire.",
+        ),
+        "bad-record": (
+            "The record is malformed, or of a type that cannot be published manually.",
+            "Publish only signed revocations and orbital elements.",
+        ),
+        "records-full": (
+            "The request contains too many signed records.",
+            "Send them in smaller batches.",
+        ),
+    },
+    "Constellations, contacts and routes": {
+        "no-route": (
+            "The contact plan has no route to the destination.",
+            "Run `meshd route --explain` to see why.",
+        ),
+        "no-plan": (
+            "The daemon has no constellation from which to predict contacts.",
+            "Start it with `--constellation` or `--catalog`.",
+        ),
+        "no-sky": (
+            "The daemon has no constellation, so it knows no orbits.",
+            "Start it with `--constellation` or `--catalog`.",
+        ),
+        "no-site": (
+            "The node is on neither a satellite nor a ground station.",
+            "Name a satellite or ground station instead.",
+        ),
+        "unknown-site": (
+            "The constellation has no satellite or ground station of this name.",
+            "See the similar names in the message.",
+        ),
+        "unknown-city": (
+            "The city is not known.",
+            "See the similar names in the message, or give `latitude,longitude`.",
+        ),
+        "unknown-constellation": (
+            "There is no preset of this name.",
+            "List the presets with `meshd constellations`.",
+        ),
+        "unknown-craft": (
+            "There is no spacecraft model of this name.",
+            "Choose one that the message lists.",
+        ),
+        "duplicate-name": ("Two sites or shells have the same name.", "Rename one of them."),
+        "bad-time": (
+            "The time is malformed, or outside the allowed range.",
+            "Write it as `2026-03-20T12:00:00Z` or `+20m`.",
+        ),
+        "bad-duration": (
+            "The duration is malformed, or longer than one query may cover.",
+            "Write it as `90s`, `20m` or `1h`.",
+        ),
+        "bad-window": (
+            "The time window is empty, or outside the contact plan.",
+            "Choose another start or length.",
+        ),
+        "bad-size": ("The size is malformed.", "Write it as `10GB`, `64MiB` or a number of bytes."),
+        "bad-count": (
+            "A count is out of range, or both ends of a route are the same place.",
+            "See the range in the message. For alternative routes, give 1 to 64 and two different "
+            "places.",
+        ),
+        "bad-objective": (
+            "The routing objective is not known.",
+            "Use `delay`, `hops` or `energy`.",
+        ),
+        "bad-stay": (
+            "The percentage by which a stable path may exceed the best one is out of range.",
+            "Give 0 to 1,000 percent.",
+        ),
+        "bad-step": (
+            "The time step is invalid, or results in too many steps.",
+            "Use whole milliseconds, and a larger step or shorter duration.",
+        ),
+        "bad-region": (
+            "The region's parameters are out of range.",
+            "Check its radius, speed and heading.",
+        ),
+        "bad-function": (
+            "A custom link policy or routing rule failed, or returned an invalid result.",
+            "See the line that the message names, and [the rules](../research/own-algorithms.md).",
+        ),
+        "bad-policy": (
+            "A link parameter is unknown or has an invalid value.",
+            "Choose from those that the message lists.",
+        ),
+        "bad-shell": (
+            "An orbital shell has impossible parameters.",
+            "Fix the number that the message names.",
+        ),
+        "bad-code": (
+            "The constellation code is malformed.",
+            "Fix the part that the message names.",
+        ),
+        "bad-station": (
+            "The location of a ground station is invalid.",
+            "Give a city, or a latitude and longitude.",
+        ),
+        "bad-speed": (
+            "The speed of the mission clock is out of range.",
+            "Use a smaller, positive `--speed`.",
+        ),
+        "bad-plan": (
+            "The file is not a contact plan, or is corrupt.",
+            "Regenerate it with `meshd topology --save`.",
+        ),
+        "other-sky": (
+            "The contact plan was computed from different orbital elements or stations.",
+            "Use the constellation and stations that it was computed from.",
+        ),
+        "other-sites": (
+            "The two contact plans have no site in common.",
+            "Compare plans of the same constellation.",
+        ),
+        "plan-too-large": (
+            "The contact plan would exceed its size limit.",
+            "Shorten the time window.",
+        ),
+        "empty-plan": (
+            "The contact plan has no usable bidirectional contact.",
+            "Check the file: each link needs both directions and a range.",
+        ),
+        "bad-format": ("The export format is not known.", "Choose one that the message lists."),
+        "bad-plot": (
+            "The figure cannot be written to that path.",
+            "Name a `.png`, `.svg` or `.pdf` file in a writable folder.",
+        ),
+        "not-hypatia": (
+            "The constellation cannot be expressed in Hypatia's format.",
+            "See the message for what is missing.",
+        ),
+        "too-many": (
+            "There are more satellites than the TLE format can number.",
+            "Export a smaller constellation.",
+        ),
+    },
+    "Elements and ephemerides": {
+        "not-elements": (
+            "The file contains state vectors, but mean orbital elements are required.",
+            "Provide a TLE or OMM file.",
+        ),
+        "bad-elements": (
+            "The orbital elements do not describe a valid orbit.",
+            "Fix the entry that the message names.",
+        ),
+        "bad-number": ("A value is not a finite number.", "Fix the entry that the message names."),
+        "underground": (
+            "The orbit's perigee is below the Earth's surface.",
+            "Fix the entry that the message names.",
+        ),
+        "bad-line": (
+            "A line of the file cannot be parsed.",
+            "Fix the line that the message names.",
+        ),
+        "bad-json": ("The file is not valid JSON.", "Fix the line that the message names."),
+        "bad-csv": ("The file is not valid CSV.", "Fix the line that the message names."),
+        "bad-xml": (
+            "The XML is malformed, or uses forbidden features.",
+            "Remove any entity and document type declarations.",
+        ),
+        "bad-omm": (
+            "An Orbit Mean-Elements Message (OMM) has a missing or invalid key.",
+            "Fix the key that the message names.",
+        ),
+        "bad-oem": (
+            "An Orbit Ephemeris Message (OEM) has a missing or invalid key.",
+            "Fix the key that the message names.",
+        ),
+        "bad-frame": (
+            "The reference frame is not supported.",
+            "Use EME2000, GCRF, ICRF, TEME or ITRF.",
+        ),
+        "bad-time-system": ("The time system is not supported.", "Use UTC, TAI, TT or GPS."),
+        "bad-table": (
+            "The state vectors cannot be interpolated.",
+            "Provide at least two, with increasing times.",
+        ),
+        "bad-hypatia": (
+            "A Hypatia folder cannot be parsed.",
+            "Fix the file and line that the message names.",
+        ),
+        "empty-catalog": (
+            "The catalog has no usable element set.",
+            "See the preceding messages for why each was rejected.",
+        ),
+        "empty-ephemeris": (
+            "The ephemeris has no usable state vector.",
+            "See the preceding messages for why each was rejected.",
+        ),
+        "catalog-too-large": ("The file has too many element sets.", "Split the file."),
+        "ephemeris-too-large": (
+            "The ephemerides have too many state vectors in total.",
+            "Load fewer files.",
+        ),
+        "too-many-files": ("The folder has too many files.", "Load fewer files."),
+        "epoch-ahead": (
+            "The epoch of the orbital elements is too far in the future.",
+            "Check the file's epoch, or wait.",
+        ),
+        "nothing-new": (
+            "The daemon already has these orbital elements, or newer ones.",
+            "No action is needed.",
+        ),
+        "updates-full": (
+            "Too many updates of orbital elements are pending.",
+            "Wait until one takes effect.",
+        ),
+        "not-entitled": (
+            "The node is not authorized to publish elements for this satellite.",
+            "Have an operator sign them, or certify the node for the role `elements`.",
+        ),
+    },
+}
+"""The meaning and the remedy of each code, grouped by section of the errors page."""

@@ -1,0 +1,254 @@
+"""Explanations of the error codes of jobs, blobs, letters, services, models and tunnels."""
+
+WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
+    "Jobs": {
+        "bad-job-file": (
+            "The job file is invalid.",
+            "Fix each error, which is listed with its line; see [Jobs](../guide/jobs.md).",
+        ),
+        "missing-file": (
+            "A file that the job names does not exist.",
+            "Check the path, which is relative to the job file.",
+        ),
+        "file-too-large": ("A file exceeds its size limit.", "Split the file."),
+        "no-accelerator": (
+            "The requested accelerator fails to start on the node.",
+            'Check its driver, or set `accelerator = "any"`.',
+        ),
+        "bad-model": (
+            "The model cannot be loaded or split into stages.",
+            "See the message. `meshd job validate` checks a model without a daemon.",
+        ),
+        "too-many-stages": (
+            "The model cannot be split into the requested number of stages.",
+            "Use a smaller `--split`.",
+        ),
+        "bad-input": (
+            "The input does not match what the model or program expects.",
+            "Run `meshd job validate` to see what is expected.",
+        ),
+        "bad-job": (
+            "The job specification is inconsistent or incomplete.",
+            "Run `meshd job validate` to list every error.",
+        ),
+        "bad-job-id": ("The job id is malformed.", "Use 1 to 40 letters, digits and `. _ -`."),
+        "job-exists": ("A different job already has this id.", "Choose another id."),
+        "unknown-job": ("This daemon has no such job.", "List the jobs with `meshd job ls`."),
+        "ambiguous-job": (
+            "Several job ids start with this prefix.",
+            "Give more characters of the id.",
+        ),
+        "unknown-shard": (
+            "The job has no shard with this index.",
+            "Choose one from the range in the message.",
+        ),
+        "forgotten": (
+            "The record of the shard's placement is no longer available.",
+            "Request explanations before the daemon restarts.",
+        ),
+        "unknown-operator": (
+            "The job requires the nodes of an operator that this daemon does not trust.",
+            "Add the operator with `--trust`, or change `placement.operator`.",
+        ),
+        "no-candidates": (
+            "No known node can run the job.",
+            "`meshd job explain` gives the reason for each node. Command jobs need `--allow- "
+            "command`.",
+        ),
+        "book-full": (
+            "The daemon has its maximum number of running jobs.",
+            "Wait, or submit the job to another node.",
+        ),
+        "not-running": (
+            "The job has ended, or the service or model has been stopped.",
+            "No action is needed.",
+        ),
+        "not-leading": (
+            "Another node now coordinates the job.",
+            "Repeat the request on the node that the message names.",
+        ),
+        "not-finished": (
+            "The job has not completed, so its results are not available yet.",
+            "Wait for it with `meshd job watch`.",
+        ),
+        "result-elsewhere": (
+            "The results are delivered to another node.",
+            "Repeat the request on the node that the message names.",
+        ),
+        "job-failed": (
+            "The job failed or was cancelled, so it has no complete result.",
+            "See `meshd job show` and `meshd job logs` for the reason.",
+        ),
+        "shard-too-large": (
+            "A shard's description does not fit in one packet.",
+            "Give it fewer inputs or a shorter command.",
+        ),
+        "no-agreement": (
+            "Redundant runs of a verified shard produced different outputs.",
+            "Set `tolerance`, or make the program deterministic.",
+        ),
+        "cannot-join": (
+            "The outputs cannot be joined into one file.",
+            "Write them as separate files with `-o FOLDER/`.",
+        ),
+        "remote-not-allowed": (
+            "The daemon does not accept work from other nodes.",
+            "Ask its operator to set `--accept-jobs yes`.",
+        ),
+    },
+    "Shard failures": {
+        "command-not-allowed": (
+            "The node does not run command jobs.",
+            "Start the node with `--allow-command`.",
+        ),
+        "command-failed": ("The program exited with an error.", "See `meshd job logs`."),
+        "bad-module": ("The WebAssembly module cannot be started.", "Build it for WASI preview 1."),
+        "unknown-import": (
+            "The module has imports that WASI preview 1 does not provide.",
+            "Build it for WASI preview 1.",
+        ),
+        "wasm-failed": ("The WebAssembly module exited with an error.", "See `meshd job logs`."),
+        "wall-limit": (
+            "The shard ran for longer than `limits.wall_s`.",
+            "Raise the limit, or use smaller shards.",
+        ),
+        "memory-limit": (
+            "The shard used more memory than `limits.memory_mb`.",
+            "Raise the limit, or use smaller shards.",
+        ),
+        "output-limit": (
+            "The shard's output is larger than `limits.output_mb`.",
+            "Raise the limit, or write less.",
+        ),
+        "fuel-limit": (
+            "The module exhausted its instruction budget, `limits.fuel`.",
+            "Raise the limit.",
+        ),
+        "crashed": (
+            "The worker process crashed.",
+            "See `meshd job logs`. The shard is retried on other nodes.",
+        ),
+    },
+    "Blobs and letters": {
+        "bad-cid": (
+            "The text is not a valid content id (CID).",
+            "Copy the CID from `meshd blob put` or `meshd blob ls`.",
+        ),
+        "blob-missing": (
+            "The node does not have the blob.",
+            "Use `--from` to name a node that has it.",
+        ),
+        "blob-too-large": (
+            "The blob exceeds the maximum blob size, or the capacity of the store.",
+            "Split the file, or raise `blobs_max_mb`.",
+        ),
+        "hash-mismatch": (
+            "The data does not match its content id.",
+            "Fetch the blob again, from another node.",
+        ),
+        "bad-range": (
+            "The offset is beyond the end of the blob.",
+            "Use an offset no greater than the blob's size.",
+        ),
+        "kept-full": (
+            "The maximum number of blobs is already pinned.",
+            "Unpin one with `meshd blob keep --drop`.",
+        ),
+        "letters-full": ("Too many outgoing letters are waiting for delivery.", "Retry later."),
+        "letter-too-large": (
+            "The letter exceeds the size limit.",
+            "Store the data as a blob and send its CID.",
+        ),
+        "unknown-letter": (
+            "The letter does not exist here, or has already been acknowledged.",
+            "List undelivered letters with `meshd letters`.",
+        ),
+        "port-full": (
+            "The receiver has too many unread letters at that port.",
+            "Check the port's name. The sender retries automatically.",
+        ),
+        "share-full": (
+            "The receiver has too many unread letters from this sender.",
+            "Read them at the receiver. The sender retries automatically.",
+        ),
+        "mailbox-full": (
+            "The receiver's mailbox is full.",
+            "Read the letters at the receiver. The sender retries automatically.",
+        ),
+    },
+    "Services": {
+        "bad-service": (
+            "The name or specification of a service or served model is invalid.",
+            "See the message for details.",
+        ),
+        "service-exists": (
+            "A service or model of this name is already running.",
+            "Stop it with `meshd region stop` or `meshd model stop`.",
+        ),
+        "services-full": (
+            "The daemon has its maximum number of services or models.",
+            "Stop one of them.",
+        ),
+        "unknown-service": (
+            "This daemon has no such service.",
+            "List the services with `meshd region ls`.",
+        ),
+    },
+    "Served models": {
+        "unknown-model": (
+            "No model of this name is served, or the model hub has none.",
+            "List the served models with `meshd model ls`.",
+        ),
+        "missing-extra": (
+            "Language models need the optional dependencies of the `models` extra.",
+            "Run the install command in the message.",
+        ),
+        "hub-unreachable": ("The model hub does not respond.", "Retry, or name a local folder."),
+        "wrong-kind": (
+            "A prompt was sent to a model that takes arrays, or the reverse.",
+            "Check the model's kind with `meshd model ls`.",
+        ),
+        "not-keeper": ("Another daemon controls this model.", "Stop the model on that daemon."),
+        "context-full": (
+            "The messages fill the model's context window.",
+            "Shorten them, or serve the model with a larger `--context`.",
+        ),
+        "over-quota": (
+            "The client exceeded the rate limit set with `--quota`.",
+            "Wait for the time that the message gives.",
+        ),
+        "replica-busy": (
+            "The replica's request queue is full.",
+            "Retry later, or raise `--replicas-max`.",
+        ),
+        "replicas-full": (
+            "A node already hosts as many replicas as its slots allow.",
+            "No action is needed: another node is tried.",
+        ),
+    },
+    "Tunnels": {
+        "bad-port": (
+            "A port forward or target is malformed.",
+            "Use one of the forms that the message shows.",
+        ),
+        "not-exposed": (
+            "The other node has not exposed that target to this node.",
+            "Run `meshd expose` on the other node.",
+        ),
+        "target-unreachable": (
+            "The other node cannot connect to the target.",
+            "Start the target server.",
+        ),
+        "node-too-old": (
+            "The other node runs a release that does not support streams.",
+            "Upgrade that node. Relays need no upgrade.",
+        ),
+        "stream-closed": ("The other end closed the stream.", "Reconnect."),
+        "streams-full": ("Too many connections are open.", "Close some of them."),
+        "exposures-full": (
+            "Too many targets are exposed.",
+            "Combine them into port ranges or networks.",
+        ),
+    },
+}
+"""The meaning and the remedy of each code, grouped by section of the errors page."""
