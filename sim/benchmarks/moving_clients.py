@@ -102,7 +102,7 @@ class Switch(NamedTuple):
     """The part of the new link's handshake that a second antenna cannot do before the handover."""
 
     @property
-    def greeting_ns(self) -> Duration:
+    def handshake_ns(self) -> Duration:
         """Duration of the handshake that sets up the link to the new satellite."""
         return LINK_SETUP_LIGHT_TIMES * self.after_ns
 
@@ -110,7 +110,7 @@ class Switch(NamedTuple):
         """Return how long after the handover a client with this many antennas waits for
         its link.
         """
-        return self.greeting_ns if antennas == 1 else self.unseen_ns
+        return self.handshake_ns if antennas == 1 else self.unseen_ns
 
 
 class SampledSwitch(NamedTuple):
@@ -120,7 +120,7 @@ class SampledSwitch(NamedTuple):
     lost: int
     gap_ns: Duration
     """The longest round trip around the handover, minus the last round trip before it."""
-    greeting_ns: Duration
+    handshake_ns: Duration
     """Duration of the handshake that sets up the link to the new satellite."""
 
 
@@ -302,7 +302,7 @@ class _FramesAround:
         calm = [took for at, took in self._round_trips if at + took < switch.at - switch.dark_ns]
         gap_ns = max(took for _, took in self._round_trips) - calm[-1]
         lost = len(instants) - len(self._round_trips)
-        return SampledSwitch(len(instants), lost, gap_ns, switch.greeting_ns)
+        return SampledSwitch(len(instants), lost, gap_ns, switch.handshake_ns)
 
     def _at(self, at: Instant, happen: Callable[[Instant], None]) -> None:
         heapq.heappush(self._events, (at, next(self._order), happen))

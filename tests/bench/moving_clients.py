@@ -58,7 +58,7 @@ def _hand_overs(outcome: ClientsOutcome) -> Table:
     table = Table(*head, "gap (ms)", "gap beyond the greeting (ms)", box=None)
     for antennas, samples in outcome.samples.items():
         outages = [switch.dark_ns + switch.outage_ns(antennas) for switch in outcome.switches]
-        beyond = [max(0, sample.gap_ns - sample.greeting_ns) for sample in samples]
+        beyond = [max(0, sample.gap_ns - sample.handshake_ns) for sample in samples]
         table.add_row(
             str(antennas),
             _spread(outages),

@@ -73,7 +73,7 @@ def test_wildcards_and_folders_give_a_shard_for_each_file(alone: Path, tmp_path:
     ("keys", "message"),
     [
         ('files = ["out"]', "would hide the folder out/"),
-        ('files = ["x.sh"]', "line ends of Windows"),
+        ('files = ["x.sh"]', "Windows line endings"),
         ('inputs = ["*.csv"]', "no file matches"),
         ("tolerance = 0.01", "verify is none"),
         ('env = {"A=" = "b"}', "line 2: env"),

@@ -169,7 +169,7 @@ def test_a_job_whose_runs_never_agree_reports_that_it_is_stalled(mesh: Homes, fo
     text = 'kind = "command"\nverify = "dup"\ncommand = ["date", "+%N"]\ndeadline_s = 8\n'
     (folder / "date.toml").write_text(text)
     run = meshd("job", "submit", str(folder / "date.toml"), home=mesh["bob"])
-    reason = r"is stalled: each run of shard 0 puts out something else: (\d+) runs, none alike"
+    reason = r"is stalled: shard 0 gave a different output in each of its (\d+) runs"
     (runs,) = re.findall(reason, run.err)  # the shard is retried meanwhile
     assert run.code == 6 and int(runs) >= 2, run
 

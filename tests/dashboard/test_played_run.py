@@ -116,7 +116,7 @@ def test_an_older_run_is_played_while_its_catalogue_is_the_same(
     (tmp_path / "sky.tle").unlink()
     with serving("sim.cli", "view", str(saved.path)) as address, visit(browser, address) as page:
         expect(page.get_by_role("alert")).to_contain_text(
-            "The start alone is shown: the catalogue sky.tle is gone"
+            "Only the start is shown: the catalogue sky.tle is gone"
         )
         find(page, "oslo")
         expect(page.locator("#why")).to_contain_text("Ground station at 60° N, 11° E")

@@ -18,7 +18,7 @@ def test_handovers_lose_no_frame_and_keep_their_gaps() -> None:
     assert len(both) == len(one) == len(outcome.switches) >= 12
     assert [sample.lost for sample in both + one] == [0] * len(both + one)
     assert max(sample.gap_ns for sample in both) < 50 * MILLISECOND
-    assert max(sample.gap_ns - sample.greeting_ns for sample in one) < 20 * MILLISECOND
+    assert max(sample.gap_ns - sample.handshake_ns for sample in one) < 20 * MILLISECOND
     assert max(sample.gap_ns for sample in one) > 20 * MILLISECOND
     away_km = np.concatenate(outcome.orbit_ms) / 2e3 * SPEED_OF_LIGHT_KM_S
     assert 530 < away_km.min() < away_km.max() < 1_200  # from the zenith to 25 degrees elevation

@@ -103,7 +103,7 @@ async def test_no_frame_is_lost_with_a_replica_or_a_controller_restart(tmp_path:
         assert [answer.node for answer in answers if answer.gap_ms is not None] == ["b"]
         (service,) = station.api.services.all()
         assert (service.service, service.node_name, service.hand_overs) == ("digits", "b", 1)
-        with pytest.raises(MeshError, match="kept by station"):
+        with pytest.raises(MeshError, match="controlled by station"):
             await user.api.models.stop_serving("digits")
 
         await group.kill("station")

@@ -34,7 +34,7 @@ WAYS = {
     r"rich\.console|\bText[(.]|from_markup|markup=True": {
         "meshd/adapters/console.py": "for_terminal"
     },
-    r"\bTextColumn\(": dict.fromkeys(("meshd/cli/job.py", "sim/cli/sweep.py"), "markup=False"),
+    r"rich\.(progress|table)": {},  # use ProgressLine, and the tables of meshd/cli/output.py
     r"csv\.(writer|DictWriter)|to_csv": dict.fromkeys(
         ("sim/report/csv_tables.py", "meshd/cli/array_formats.py", "meshd/cli/route_csv.py"),
         "for_sheet",
