@@ -1,6 +1,7 @@
-"""Content-addressed data, fetched in pieces. Read `blobs.py` first.
+"""Transfer of content-addressed files (blobs) between nodes, in pieces. Read `blobs.py` first.
 
-`Blobs` fetches wanted blobs (`fetch.py` has the window and patience of each), and `server.py` sends
-pieces to nodes that ask. `pins.py` counts what still needs a blob. Drivers perform the effects on a
-store by `disk_effects.py`.
+`Blobs` fetches the blobs that this node needs. `fetch.py` holds the request window and timeouts of
+each fetch, and `paths.py` spreads large fetches over several paths. `server.py` answers other
+nodes' requests, and `pins.py` counts references to stored blobs. Drivers use `disk_effects.py` to
+execute the resulting reads and writes.
 """

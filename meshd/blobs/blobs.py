@@ -1,4 +1,4 @@
-"""Blobs: fetches wanted blobs piece by piece, serves those held here, and releases unused ones."""
+"""The state machine that fetches blobs, serves them to other nodes, and releases unused ones."""
 
 from __future__ import annotations
 
@@ -46,33 +46,46 @@ from protocols.forward import PacketIds
 from protocols.types import SECOND, Cid, Instant, NodeId
 
 FETCHES_MAX = 1_024
+"""Maximum number of blob fetches on a node, running or queued. More fail with "fetches-full"."""
 
 FROM_ONE_MAX = 8
-"""Blobs fetched from one source at once; more wait in line. With hundreds at once, requests time
-out before the source has come to them, and their repetitions crowd out the answers.
+"""Maximum number of blobs fetched from one source concurrently. Further fetches are queued.
+
+With hundreds at once, requests would time out before the source got to them, and the retries would
+crowd out the responses.
 """
 
 UNWANTED_MAX = 1_024
-"""Blobs that nothing needs yet; beyond it pushed blobs are dropped."""
+"""Number of stored but unreferenced blobs at which unsolicited (pushed) blobs are dropped."""
 
 WRITE_NS = 60 * SECOND
-"""How long the disk may take to write a pushed blob."""
+"""Time allowed for writing a pushed blob to disk before its fetch times out."""
 
 CONTACT_WAIT_NS = 30 * SECOND
-"""Only a request whose path waits for a contact has a longer time-out."""
+"""Remaining timeout above which a piece request is assumed to be waiting for a future contact.
+
+The timeouts of such requests are recomputed when routes change.
+"""
 
 MULTIPATH_BYTES_MIN = 16 << 20
-"""Smaller blobs take the best path alone."""
+"""Size from which a blob is fetched over several paths. Smaller blobs use only the best one."""
 
 PATHS_NS = 5 * SECOND
-"""How often the paths of a fetch are chosen anew."""
+"""Interval at which the paths of a multipath fetch are recomputed."""
 
 UNTRUSTED = ("hash-mismatch", "size-changed", "piece-length", "bad-piece")
-"""Codes of fetches whose pieces cannot be trusted: they are not kept for a later fetch."""
+"""Error codes that mean a fetch received bad data, so its partial blob is discarded.
+
+After any other failure the partial blob is kept, and a later fetch resumes from it.
+"""
 
 
 class Blobs:
-    """One `BlobFetch` for each wanted blob, one `BlobServer` and one `PinSet`."""
+    """State machine that fetches the blobs this node needs and serves the blobs that it holds.
+
+    It has one `BlobFetch` per blob being fetched, a `BlobServer` that answers requests, and a
+    `PinSet` that counts references to stored blobs.
+    """
 
     def __init__(self, me: NodeId, router: Router, revision: int = REVISION) -> None:
         self._revision = revision
@@ -83,25 +96,30 @@ class Blobs:
         self.pins = PinSet()
         self._fetches: dict[Cid, BlobFetch] = {}
         self._waiting: dict[Cid, None] = {}
-        """Fetches that wait in line for their source."""
+        """Fetches that are queued until their source has fewer than `FROM_ONE_MAX` running."""
         self._last_counts = (0, 0)
-        """The number of fetches, and of those in line, when `_start_next` last looked: while both
-        are the same, no other fetch can start."""
+        """The numbers of all fetches and of queued fetches when `_start_next` last ran.
+
+        While both are unchanged, no queued fetch can start, so the scan is skipped.
+        """
 
     def view(self) -> tuple[FetchProgress, ...]:
-        """Fetches under way, by name."""
+        """Return the progress of every running or queued fetch, sorted by CID."""
         return tuple(self._fetches[cid].progress for cid in sorted(self._fetches))
 
     def progress(self, cid: Cid) -> FetchProgress | None:
+        """Return the progress of a blob's fetch, or None if the blob is not being fetched."""
         fetch = self._fetches.get(cid)
         return None if fetch is None else fetch.progress
 
     def fetches(self) -> Collection[BlobFetch]:
-        """Fetches under way as they are worked on. Not to be changed."""
+        """Return a live view of the state of all fetches. The caller must not modify it."""
         return self._fetches.values()
 
     def serving(self) -> tuple[int, int]:
-        """Pieces under way to peers, and the most that wait for one of them."""
+        """Return the number of served pieces in flight, and the longest request queue of
+        any peer.
+        """
         return self._server.usage
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
@@ -168,7 +186,7 @@ class Blobs:
         return []
 
     def _start_next(self, now: Instant) -> list[Effect]:
-        """Start fetches from sources that are free for one, in order."""
+        """Start queued fetches, oldest first, whose source is below its concurrency limit."""
         if self._last_counts == (len(self._fetches), len(self._waiting)):
             return []
         started = (fetch for cid, fetch in self._fetches.items() if cid not in self._waiting)
@@ -185,12 +203,16 @@ class Blobs:
         return effects
 
     def _remove(self, cid: Cid) -> BlobFetch | None:
-        """Remove a fetch that is complete or no longer wanted."""
+        """Remove a running or queued fetch and return it, or return None if there is none."""
         self._waiting.pop(cid, None)
         return self._fetches.pop(cid, None)
 
     def _want_again(self, fetch: BlobFetch, wanted: BlobWanted, now: Instant) -> list[Effect]:
-        """One more want. A later source replaces the first, which may be gone."""
+        """Add a reference to an existing fetch and extend its timeout.
+
+        If the new request names a different source, the fetch switches to it, because the original
+        source may have died.
+        """
         fetch.wants += 1
         fetch.patience_ns = max(fetch.patience_ns, wanted.lifetime_ns)
         fetch.until = max(fetch.until, now + wanted.lifetime_ns)
@@ -212,7 +234,7 @@ class Blobs:
         return self.pins.unpin(cid)
 
     def _on_output(self, cid: Cid, now: Instant) -> list[Effect]:
-        """A shard of this node has written it and pins it; a fetch of it ends."""
+        """Pin a blob that a local shard has produced, and complete any fetch of the same blob."""
         fetch = self._remove(cid)
         self.pins.put(cid, 1 + (fetch.wants if fetch else 0), now)
         return [CloseBlob(cid, keep=False), BlobStored(cid, 0)] if fetch else []
@@ -227,7 +249,7 @@ class Blobs:
             case BlobStored(cid=cid):
                 return self._on_stored(cid, now)
             case _ if fetch is None:
-                return []  # the fetch has ended
+                return []  # the fetch ended while the disk was busy
             case BlobOpened(size=size, held=held):
                 if not fetch.opened:
                     fetch.follows_delay = self._revision >= 2
@@ -257,7 +279,7 @@ class Blobs:
     # --- requests ---------------------------------------------------------------------------------
 
     def _request_more(self, fetch: BlobFetch, now: Instant) -> list[Effect]:
-        """Request as much as the window has room for."""
+        """Request as many further pieces of a blob as the windows of its paths allow."""
         sharing = len(self._fetches) - len(self._waiting) * fetch.follows_delay
         share = max(WINDOW_FIRST, REQUESTED_MAX // max(1, sharing))
         is_large = fetch.follows_delay and (fetch.size or 0) >= MULTIPATH_BYTES_MIN
@@ -319,14 +341,14 @@ class Blobs:
                 return self._on_chunk(event, message, now)
 
     def _on_packet_sent(self, event: PayloadAccepted | PayloadLost, now: Instant) -> list[Effect]:
-        """A request or a piece of this node was accepted by the next hop, or is lost."""
+        """Handle the first-hop acknowledgement or the loss of an outgoing request or piece."""
         if isinstance(event, PayloadLost) and event.port == BLOB_PORT:
             for fetch in self._fetches.values():
                 fetch.on_request_lost(event.packet, now)
         return self._server.on_piece_sent(event.packet, now)
 
     def _on_routes_changed(self, now: Instant) -> list[Effect]:
-        """Sources of lost requests, or behind a contact to come, may be in reach by now."""
+        """Bring forward retries of lost or long-delayed requests whose source is now reachable."""
         for fetch in self._fetches.values():
             if any(p.lost or p.again_at > now + CONTACT_WAIT_NS for p in fetch.asked.values()):
                 trip_ns = self._router.delays_from(self._me, now).get(
@@ -356,7 +378,11 @@ class Blobs:
         return [written, *self._request_more(fetch, now)]
 
     def _on_push(self, event: PayloadArrived, chunk: Chunk, now: Instant) -> list[Effect]:
-        """A small blob without a request: its source expects that this node will need it."""
+        """Store a small blob that its source sent unrequested, expecting this node to need it.
+
+        The data is ignored unless it is a complete blob that is not yet stored or being fetched,
+        and there is room for it.
+        """
         cid = chunk.cid
         size = chunk.size
         if cid in self.pins or size > PUSHED_BYTES_MAX or len(chunk.data) != size:
@@ -368,7 +394,7 @@ class Blobs:
             self._fetches[cid] = BlobFetch(cid, event.source, WRITE_NS, until, wants=0)
         fetch = self._fetches[cid]
         if fetch.opened:
-            return []  # it is being requested piece by piece
+            return []  # a regular fetch of this blob is already running
         self._waiting.pop(cid, None)
         fetch.on_pushed(size, now + WRITE_NS)
         fetch.byte_hops += size * (len(event.hops) - 1)

@@ -1,6 +1,7 @@
-"""Performs the blob effects of a node on a store, for drivers.
+"""Execution of a node's blob effects (open, write, read, close, release) against a blob store.
 
-The store blocks, so a driver with a real disk calls this in a thread, with all effects that wait.
+Drivers call this module. Store operations block, so a driver with a real disk runs them in a worker
+thread, passing all queued effects in one call.
 """
 
 from __future__ import annotations
@@ -32,16 +33,20 @@ from protocols.errors import MeshError
 from protocols.priority import Priority
 
 BLOB_PORT = "blob"
+"""Packet port that carries blob requests and blob pieces."""
 
 DiskEffect: TypeAlias = OpenBlob | CloseBlob | WriteBlob | ReadBlob | ReleaseBlob
+"""Any effect that a driver must execute against the blob store."""
+
 DISK_EFFECTS = get_args(DiskEffect)
+"""The classes in `DiskEffect` as a tuple, for use with `isinstance`."""
 
 
 def perform_disk_effects(effects: Sequence[DiskEffect], store: BlobPort) -> list[Event]:
-    """Perform effects in order; returns the resulting events in the same order."""
+    """Execute blob effects on a store in order, and return the resulting events in that order."""
     events = [event for effect in _merged(effects) for event in _perform(effect, store)]
     if store.has_unflushed and any(isinstance(event, BlobStored) for event in events):
-        with suppress(StoreBlocked):  # the next commit waits for it, and reports it
+        with suppress(StoreBlocked):  # the next commit waits for the flush and reports it
             store.flush()
     return events
 
@@ -78,7 +83,10 @@ def _perform(effect: Effect, store: BlobPort) -> Iterable[Event]:
 
 
 def _merged(effects: Sequence[DiskEffect]) -> Iterator[DiskEffect]:
-    """The same effects with adjacent pieces merged: a call costs as much as its bytes."""
+    """Yield the effects with consecutive writes to adjacent ranges of a blob merged into one.
+
+    The fixed cost of a write call is comparable to the cost of writing one piece.
+    """
     run: list[WriteBlob] = []
     for effect in effects:
         if isinstance(effect, WriteBlob) and (not run or _follows(run[-1], effect)):
@@ -114,7 +122,7 @@ def _write_result(write: WriteBlob, code: str) -> Event:
 
 
 def _read_piece(read: ReadBlob, store: BlobPort) -> Event:
-    """The piece, or a message that the blob is missing, as a payload for the requesting node."""
+    """Read a requested piece and return it as an outgoing payload, or `Missing` if it is absent."""
     size = store.size(read.cid)
     data = store.read(read.cid, read.offset, read.length)
     missing = Missing(read.cid) if size is None or data is None else None

@@ -1,7 +1,7 @@
-"""One blob on its way to this node: its request window, and when a piece is requested again.
+"""The state of one blob download: missing ranges, outstanding requests and their timeouts.
 
-`BlobFetch` keeps the state; `Blobs` sends the requests. Windows (`paths.py`) are in pieces of
-`CHUNK_BYTES_MAX`, and halve when pieces are late.
+`BlobFetch` only keeps the state, and `Blobs` sends the requests. Request windows (`paths.py`) are
+counted in pieces of `CHUNK_BYTES_MAX` bytes, and are halved when a request times out.
 """
 
 from __future__ import annotations
@@ -15,85 +15,104 @@ from protocols.bounds import CHUNK_BYTES_MAX, WANT_BYTES_MAX
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId, PacketId
 
 Interval = tuple[int, int]
-"""Half-open."""
+"""A half-open byte range [start, end) within a blob."""
 
 WINDOW_BEFORE_REVISION_2 = 20
-"""The most; then a window grew with every piece, whatever its delay."""
+"""Maximum request window, in pieces, when replaying a recording from before revision 2.
+
+In those revisions the window grows with every received piece, regardless of delay.
+"""
 
 REQUESTED_MAX = 48
-"""Pieces requested of all blobs together, though each blob may have WINDOW_FIRST."""
+"""Budget of outstanding pieces that all running fetches share equally.
+
+Each fetch may have at least `WINDOW_FIRST` pieces outstanding, even if that exceeds the budget.
+"""
 
 PIECE_MARGIN_NS = 4 * SECOND
+"""Margin added to the expected response time of a piece request, once per attempt."""
+
 REQUEST_GAP_MIN_NS = 1 * SECOND
-"""Between two requests for a piece, however often routes change and requests are lost."""
+"""Minimum interval between requests for the same piece when route changes trigger retries."""
 
 TRIES_COUNTED = 5
-"""The time-out grows with every try up to this one."""
+"""Number of attempts after which the timeout of a piece request stops growing."""
 
 AVERAGE_SHARE = 8
-"""The weight of one piece in the average response time is one eighth."""
+"""Smoothing divisor of the moving average of response times: each sample has a weight of 1/8."""
 
 
 @dataclass(slots=True)
 class RequestedPiece:
+    """A piece of a blob that has been requested and has not arrived yet."""
+
     packet: PacketId
-    """The packet with the request."""
+    """Id of the packet that carried the request for this piece."""
     length: int
     asked_at: Instant
     again_at: Instant
+    """Time at which the request times out and is retried."""
     tries: int
     path: FetchPath
     place: int
-    """The pieces under way on its path then, with itself; 0 for a repeated request."""
+    """Number of pieces outstanding on the path when this one was requested, including itself.
+
+    It is 0 for a retry, whose response time is ambiguous and does not adjust the window.
+    """
     lost: bool = False
-    """The request was lost, so no answer will come."""
+    """Whether the request packet was reported lost, so that no response will come."""
 
 
 @dataclass(frozen=True, slots=True)
 class FetchProgress:
-    """How far a fetch is. `size` is None until the first piece has come."""
+    """A snapshot of the progress of one blob fetch."""
 
     cid: Cid
     source: NodeId
     size: int | None
+    """Total size of the blob in bytes, or None until the first piece has arrived."""
     received_bytes: int
-    """Bytes on disk."""
+    """Number of bytes of the blob that are on disk, including resumed ones."""
     resumed: int
-    """Those that were here when the fetch began."""
+    """Number of bytes that an earlier attempt had left on disk when this fetch began."""
 
 
 @dataclass(slots=True)
 class BlobFetch:
-    """The state of one fetch.
+    """The state of the download of one blob from one source.
 
-    Each byte range is in `gaps` at first, then in `asked`, then in `writing`, and at last on disk.
-    The first piece brings the size of the blob, and so the other ranges.
+    Each byte range moves from `gaps` to `asked` to `writing`, and finally to disk. Only the first
+    piece is requested initially, because its response reveals the size of the blob.
     """
 
     cid: Cid
     source: NodeId
     patience_ns: Duration
+    """Idle timeout: the fetch fails if no piece arrives for this long."""
     until: Instant
-    """When the fetch fails, unless a piece comes before."""
+    """Time at which the fetch times out, unless another piece arrives first."""
     wants: int = 1
+    """Number of local requests for the blob. Each becomes a pin when the fetch completes."""
     size: int | None = None
     opened: bool = False
     received_bytes: int = 0
     resumed: int = 0
     pushed: bool = False
-    """It came without a request, so its bytes may be wrong."""
+    """Whether the blob arrived unrequested, in which case its data may be bogus."""
     byte_hops: int = 0
-    """Bytes received, each times the links on its path."""
+    """Transfer cost so far: the sum over received pieces of size times number of links crossed."""
     gaps: MissingRanges = field(default_factory=lambda: MissingRanges(0))
     asked: dict[int, RequestedPiece] = field(default_factory=dict)
+    """The outstanding piece requests, by byte offset."""
     writing: dict[int, int] = field(default_factory=dict)
-    """Offset to length."""
+    """The length of each piece that has arrived but is not on disk yet, by byte offset."""
     paths: list[FetchPath] = field(default_factory=lambda: [FetchPath()])
-    """The best one first."""
+    """The network paths over which pieces are requested, best first."""
     paths_until: Instant = 0
     follows_delay: bool = True
+    """Whether windows adapt to measured delay. False only in replays from before revision 2."""
     response_ns: Duration = 0
-    """The average time from a request to its piece."""
+    """Moving average of the time from requesting a piece to receiving it."""
 
     @property
     def progress(self) -> FetchProgress:
@@ -101,17 +120,20 @@ class BlobFetch:
 
     @property
     def busy(self) -> int:
+        """The number of pieces that are requested or are being written to disk."""
         return len(self.asked) + len(self.writing)
 
     def open(self, size: int | None, held: tuple[Interval, ...]) -> None:
-        """Start with the ranges that are on disk already."""
+        """Start the fetch, skipping the byte ranges in `held`, which are already on disk."""
         self.opened = True
         self.size = size
         self.received_bytes = self.resumed = sum(high - low for low, high in held)
         self.gaps = MissingRanges(CHUNK_BYTES_MAX if size is None else size, held)
 
     def on_pushed(self, size: int, until: Instant) -> None:
-        """The complete blob has come without a request; it will be on disk by `until`."""
+        """Record that the whole blob has arrived unrequested, and allow until `until` to
+        write it.
+        """
         self.pushed = self.opened = True
         self.size = size
         self.gaps = MissingRanges(0)
@@ -119,27 +141,39 @@ class BlobFetch:
         self.until = max(self.until, until)
 
     def may_be_stale(self, code: str) -> bool:
-        """Whether a rejected blob may be due to bytes of an earlier fetch or a push: then it is
-        fetched again from the start.
+        """Return whether the store's rejection of the blob may be due to pushed or resumed data.
+
+        If so, the current source may not be at fault, and the caller restarts the fetch.
         """
         return self.pushed or (self.resumed > 0 and code == "hash-mismatch")
 
     def on_size(self, size: int) -> None:
-        """The first piece has brought the size."""
+        """Record the blob size learned from the first piece, and mark the rest of the blob as
+        missing.
+        """
         self.size = size
         self.gaps = MissingRanges(size, ((0, min(size, CHUNK_BYTES_MAX)),))
 
     def use_paths(self, avoided: list[DeadLinks]) -> None:
-        """Those that stay keep their windows."""
+        """Replace the fetch's paths, each given as the links it avoids. Retained paths keep their
+        windows.
+        """
         known = {path.avoid: path for path in self.paths}
         self.paths = [known.get(avoid) or FetchPath(avoid) for avoid in avoided]
 
     def asked_on(self, path: FetchPath) -> int:
+        """Return the number of outstanding pieces that were requested over `path`."""
         return sum(piece.path is path for piece in self.asked.values())
 
     def next_request(self, path: FetchPath, share: int) -> Interval | None:
-        """The range of the next request: at least a quarter of the window, if so much is missing,
-        since a request costs as much as a piece.
+        """Take the next byte range to request over `path`, or return None if none should be
+        requested.
+
+        A request costs as much to forward as a piece, so requests are batched: a busy path normally
+        waits until a quarter of its window is free.
+
+        Args:
+            share: This fetch's share of the node's budget of outstanding pieces.
         """
         asked = self.asked_on(path)
         room = min(path.window, share) - self.busy
@@ -159,7 +193,11 @@ class BlobFetch:
         now: Instant,
         tries: int = 1,
     ) -> None:
-        """Record a request, and when its pieces are requested again."""
+        """Record a request for the byte range `asked`, and set the timeout of each piece in it.
+
+        Args:
+            trip_ns: The predicted one-way delay to the source.
+        """
         again_at = self._due_at(trip_ns, now, tries)
         offsets = range(asked[0], asked[1], CHUNK_BYTES_MAX)
         for place, low in enumerate(offsets, self.asked_on(path) + 1):
@@ -168,36 +206,43 @@ class BlobFetch:
             self.asked[low] = RequestedPiece(packet, length, now, again_at, tries, path, place)
 
     def stragglers(self) -> list[int]:
-        """The last pieces, on other paths than the best, when that has nothing left to carry."""
+        """Return the offsets of the final pieces to request again over the best path.
+
+        The list is empty until everything has been requested and the best path is idle, so that
+        only pieces on slower paths remain.
+        """
         return [] if self.gaps or self.asked_on(self.paths[0]) else sorted(self.asked)
 
     def on_source_heard(self, asked_at: Instant, now: Instant) -> None:
-        """Pieces are not late while the source still sends those requested before them."""
+        """Extend timeouts because the source has just answered a request made at `asked_at`.
+
+        Pieces requested at or after that time are presumed to be queued behind it, not lost.
+        """
         for piece in self.asked.values():
             if piece.asked_at >= asked_at and not piece.lost:
                 piece.again_at = max(piece.again_at, now + PIECE_MARGIN_NS)
 
     def retry_soon(self, trip_ns: Duration, now: Instant) -> None:
-        """The source is in reach now, though the path was longer at the time of the request."""
+        """Shorten the request timeouts because the source is now reachable within `trip_ns`."""
         for piece in self.asked.values():
-            if piece.lost:  # a lost request is no measure of the response time
+            if piece.lost:  # a lost request says nothing about response time, so reset its tries
                 piece.again_at = max(now, piece.asked_at + REQUEST_GAP_MIN_NS)
                 piece.tries = 0
             piece.again_at = min(piece.again_at, self._due_at(trip_ns, now, piece.tries))
 
     def on_request_lost(self, packet: PacketId, now: Instant) -> None:
-        """A request was lost: request its pieces again soon."""
+        """Mark the pieces of a lost request packet as lost, and schedule an early retry."""
         for piece in self.asked.values():
             if piece.packet == packet:
                 piece.lost = True
                 piece.again_at = min(piece.again_at, now + _margin_ns(piece.tries))
 
     def _due_at(self, trip_ns: Duration, now: Instant, tries: int) -> Instant:
-        """When the answer to a request sent now is late."""
+        """Return the time at which a piece request sent now will time out."""
         return now + 2 * trip_ns + _margin_ns(tries) + 4 * self.response_ns
 
     def on_piece(self, offset: int, length: int, now: Instant) -> None:
-        """A piece has come: the window and the time-out follow its response time."""
+        """Record a received piece, and update the path's window and the average response time."""
         piece = self.asked.pop(offset)
         self.writing[offset] = length
         self.until = now + self.patience_ns
@@ -212,7 +257,9 @@ class BlobFetch:
             self.received_bytes += self.writing.pop(low)
 
     def late(self, now: Instant) -> list[tuple[int, RequestedPiece]]:
-        """Pieces that are late by now; the windows of their paths halve."""
+        """Return (offset, piece) for each request that has timed out, and halve its
+        path's window.
+        """
         late = [(offset, piece) for offset, piece in self.asked.items() if piece.again_at <= now]
         for path in dict.fromkeys(piece.path for _, piece in late):
             path.window = max(WINDOW_FIRST, path.window // 2)
@@ -224,11 +271,11 @@ def _margin_ns(tries: int) -> Duration:
 
 
 class MissingRanges:
-    """Sorted, disjoint intervals of [0, size), taken from the front."""
+    """The byte ranges of a blob that have not been requested yet, handed out in ascending order."""
 
     def __init__(self, size: int, held: Iterable[Interval] = ()) -> None:
         self._gaps: list[Interval] = []
-        """In reverse order: the last one is the first in the blob."""
+        """The disjoint missing ranges in descending order, so that `pop` returns the lowest."""
         end = size
         for low, high in sorted(held, reverse=True):
             if high < end:
@@ -241,7 +288,7 @@ class MissingRanges:
         return bool(self._gaps)
 
     def take(self, bytes_max: int) -> Interval:
-        """Remove and return the first interval, or the first `bytes_max` of it."""
+        """Remove and return the lowest missing range, truncated to at most `bytes_max` bytes."""
         low, high = self._gaps.pop()
         end = min(high, low + bytes_max)
         if end < high:

@@ -1,7 +1,8 @@
-"""The paths of one fetch: up to three that share no link, each with a window of its own.
+"""Multipath blob transfer: up to three link-disjoint paths, each with its own request window.
 
-A path is named by the links that its packets avoid (`Packet.dead`), which relays of every release
-obey. Its window follows its delay, as in FAST TCP (Wei et al. 2006): links stay full, queues short.
+A path is specified by the links that its packets must avoid (`Packet.dead`), which relays of every
+release honour. Each window uses delay-based congestion control, as in FAST TCP (Wei et al. 2006),
+to keep links full and queues short.
 """
 
 from __future__ import annotations
@@ -15,37 +16,59 @@ from protocols.bounds import CHUNK_BYTES_MAX, DEAD_LINKS_MAX
 from protocols.types import MILLISECOND, Duration, Instant, NodeId
 
 WINDOW_FIRST = 2
+"""Initial and minimum request window of a path, in pieces."""
+
 WINDOW_MAX = 48
-"""Pieces of one blob that are requested, or received and not yet on disk: 6 MiB."""
+"""Maximum number of pieces of one blob that are requested or waiting to be written (6 MiB)."""
 
 PATHS_MAX = 3
+"""Maximum number of link-disjoint paths over which one blob is fetched."""
 
 QUEUE_NS = 100 * MILLISECOND
-"""How long pieces may wait in queues, besides half of their shortest response time."""
+"""Fixed part of the target queueing delay of a path, added to half its minimum response time.
+
+It is also the longest that an additional path may wait for contacts.
+"""
 
 
 @dataclass(slots=True, eq=False)
 class FetchPath:
-    """One path, by what it avoids, and its window."""
+    """One path of a blob fetch, with its congestion window."""
 
     avoid: DeadLinks = ()
+    """The links that packets on this path must not use; empty for the best path."""
     window: int = WINDOW_FIRST
+    """Maximum number of pieces that may be outstanding on this path."""
     shortest_ns: Duration = 0
-    """From a request to its piece."""
+    """Minimum observed time from a request to its piece (the base RTT); 0 before any sample."""
 
     def on_piece(self, response_ns: Duration, place: int) -> None:
-        """A piece has come that was requested as the last of `place` under way."""
+        """Move the window by at most one piece towards the size that meets the target queueing
+        delay.
+
+        Args:
+            response_ns: The time from requesting the piece to receiving it.
+            place: The number of pieces outstanding when it was requested, including itself.
+        """
         response_ns = max(1, response_ns)
         self.shortest_ns = min(self.shortest_ns or response_ns, response_ns)
         fitting = -(-place * (3 * self.shortest_ns // 2 + QUEUE_NS) // response_ns)
-        if fitting <= place <= WINDOW_FIRST:  # no queue of this fetch: the path has become longer
+        if fitting <= place <= WINDOW_FIRST:  # too few pieces to queue: the path itself got slower
             self.shortest_ns = max(self.shortest_ns, response_ns // place)
         step = 1 if fitting > min(place, self.window) else -(fitting < self.window)
         self.window = max(WINDOW_FIRST, min(WINDOW_MAX, self.window + step))
 
 
 def disjoint_paths(router: Router, source: NodeId, me: NodeId, now: Instant) -> list[DeadLinks]:
-    """For the best path and for others that are open now and not much longer, what to avoid."""
+    """Find up to `PATHS_MAX` link-disjoint paths from `source` to this node.
+
+    Additional paths must be usable now, and may have at most two hops more than twice the best
+    path's.
+
+    Returns:
+        For each path, the links to avoid so that routing selects it. The first entry is empty and
+            stands for the best path.
+    """
     best = router.predict(source, me, now, CHUNK_BYTES_MAX)
     found: list[DeadLinks] = [()]
     if best is None:
@@ -67,4 +90,5 @@ def disjoint_paths(router: Router, source: NodeId, me: NodeId, now: Instant) -> 
 
 
 def _waits(route: Prediction) -> bool:
+    """Return whether a route spends more than `QUEUE_NS` waiting for contacts."""
     return route.arrive - route.at - sum(hop.arrive - hop.depart for hop in route.hops) > QUEUE_NS

@@ -1,4 +1,4 @@
-"""Pins: how many users of this node need each complete blob, and when an unused one is released."""
+"""Reference counting for stored blobs. A reference is called a pin."""
 
 from __future__ import annotations
 
@@ -8,37 +8,46 @@ from meshd.core import Effect, Note, Persist, ReleaseBlob, Started
 from protocols.types import SECOND, Cid, Instant
 
 KEPT_MAX = 1_024
+"""Maximum number of blobs that users may pin permanently with `meshd blob keep`."""
 
 IDLE_NS = 600 * SECOND
-"""After this, a blob is released that no job has come for, or that a restart has left unused."""
+"""Grace period after which a blob that nothing has pinned is released for eviction.
+
+It starts when the blob is stored or the daemon restarts.
+"""
 
 KEPT_ROW = "blob/"
+"""Key prefix of the stored rows that mark the blobs that a user has pinned."""
 
 
 class PinSet:
-    """Counts the pins of each complete blob; the blob is released with the last one."""
+    """The reference (pin) counts of all fully stored blobs. Removing the last pin
+    releases a blob.
+    """
 
     def __init__(self) -> None:
         self._pins: dict[Cid, int] = {}
-        """Every complete blob, with the number of its pins."""
+        """The pin count of every fully stored blob."""
         self._user_pins: dict[Cid, None] = {}
-        """Blobs pinned by a user. Each counts as one pin once it is complete."""
+        """Blobs that a user has asked to keep. Each gets one pin as soon as it is fully stored."""
         self._idle_until: dict[Cid, Instant] = {}
-        """Blobs without a pin yet, and how long they stay without one."""
+        """The time at which each blob that has not been pinned yet will be released."""
         self._byte_hops: dict[Cid, int] = {}
-        """The cost of each transfer until it is taken for a receipt."""
+        """The transfer cost of each fetched blob, kept until it is charged to a result's
+        receipt.
+        """
 
     def __contains__(self, cid: Cid) -> bool:
         return cid in self._pins
 
     @property
     def idle(self) -> int:
-        """The number of blobs without a pin yet."""
+        """The number of stored blobs that nothing has pinned yet."""
         return len(self._idle_until)
 
     @property
     def counts(self) -> Mapping[Cid, int]:
-        """Every blob that is complete here, with its number of pins."""
+        """A map from every fully stored blob to its pin count."""
         return self._pins
 
     @property
@@ -46,10 +55,11 @@ class PinSet:
         return len(self._user_pins)
 
     def kept(self) -> tuple[Cid, ...]:
+        """Return the sorted CIDs of the blobs that a user has asked to keep."""
         return tuple(sorted(self._user_pins))
 
     def take_byte_hops(self, cid: Cid) -> int:
-        """Bytes that came for a blob, each times the links on its path; returned once."""
+        """Return and clear the cost of fetching a blob, in bytes times links crossed; 0 if none."""
         return self._byte_hops.pop(cid, 0)
 
     def restore(self, started: Started, now: Instant) -> None:
@@ -59,7 +69,10 @@ class PinSet:
         self._idle_until = {cid: now + IDLE_NS for cid, wants in self._pins.items() if not wants}
 
     def put(self, cid: Cid, wants: int, now: Instant) -> None:
-        """It is complete and has `wants` more pins."""
+        """Record that a blob is fully stored, and add `wants` pins to it.
+
+        A blob that is left with no pins is released after `IDLE_NS`.
+        """
         fresh = cid not in self._pins and cid in self._user_pins
         self._pins[cid] = self._pins.get(cid, 0) + fresh + wants
         self._idle_until.pop(cid, None)
@@ -70,13 +83,14 @@ class PinSet:
         self._byte_hops[cid] = byte_hops
 
     def unpin(self, cid: Cid) -> list[Effect]:
-        if cid not in self._pins:  # not complete yet
+        """Remove one pin from a blob, and release the blob if none remain."""
+        if cid not in self._pins:  # the blob is not fully stored yet
             return []
         self._pins[cid] -= 1
         return [] if self._pins[cid] > 0 else self._release(cid)
 
     def keep(self, cid: Cid, now: Instant) -> list[Effect]:
-        """Pin a blob for a user, whether it is here yet or not."""
+        """Pin a blob persistently on behalf of a user, even if the blob is not stored here yet."""
         if cid in self._user_pins:
             return []
         if len(self._user_pins) >= KEPT_MAX:
@@ -96,7 +110,7 @@ class PinSet:
         return min(self._idle_until.values(), default=None)
 
     def wake(self, now: Instant) -> list[Effect]:
-        """Release blobs that got no pin in time."""
+        """Release the blobs whose grace period has ended without anything pinning them."""
         late = [cid for cid, until in self._idle_until.items() if until <= now]
         return [effect for cid in late for effect in self._release(cid)]
 

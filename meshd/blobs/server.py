@@ -1,4 +1,6 @@
-"""Sends requested pieces: a few at a time, to each requesting node in turn."""
+"""The sending side of blob transfer, which serves requested pieces to peers in
+round-robin order.
+"""
 
 from __future__ import annotations
 
@@ -16,53 +18,69 @@ from protocols.forward import PacketIds
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId, PacketId
 
 PIECE_LIFETIME_NS: Duration = 120 * SECOND
+"""Time to live of the packets that carry blob pieces and requests for them."""
 
 SENDING_MAX = 96
-"""Pieces that the first hop has not accepted yet: 12 MiB."""
+"""Maximum number of served pieces that the first hop has not acknowledged yet (12 MiB)."""
 
 SENDING_TO_PEER_MAX = 48
-"""Of those, to one node: a node behind a slow link does not hold up the others."""
+"""Maximum number of unacknowledged pieces per peer, so a slow peer cannot block the others."""
 
 SENDING_BEFORE_REVISION_2 = 24, 12
+"""The values of `SENDING_MAX` and `SENDING_TO_PEER_MAX` in replays from before revision 2."""
 
 QUEUED_MAX = 48
-"""Pieces that wait for one node; requests beyond are dropped and come again."""
+"""Maximum number of piece requests queued per peer. More are dropped, and the peer retries."""
 
 PEERS_MAX = 256
+"""Maximum number of peers with queued piece requests. Requests from further peers are dropped."""
 
 PUSHES_MAX = 4_096
-"""Pushed blobs that are remembered; the oldest are forgotten."""
+"""Number of recent (blob, node) pushes that are remembered to avoid repeating them."""
 
 PUSHES_PER_SECOND = 8
-"""From this node: they have priority, and on a slow link would delay the messages that they belong
-to. A blob that is not pushed is requested.
+"""Maximum rate at which this node pushes small blobs to other nodes unrequested.
+
+Pushes have control priority, so on a slow link too many would delay the messages that they
+accompany. A node that is not pushed a blob requests it instead.
 """
 
 PUSH_AGAIN_NS = 600 * SECOND
-"""After this a blob is pushed again: the node may have released it."""
+"""Time after which a blob may be pushed to the same node again, which may have released it."""
 
 PieceRequest = tuple[Cid, int, int, DeadLinks]
-"""Blob, offset, length, and the links to avoid."""
+"""A queued request for one piece: (CID, offset, length, links that the response must avoid)."""
 
 
 class BlobServer:
-    """The sending end. Back-pressure: a piece is read once the mesh has taken earlier ones."""
+    """Serves pieces of local blobs to the nodes that request them.
+
+    It applies backpressure: further pieces are read from disk only as the first hop acknowledges
+    earlier ones.
+    """
 
     def __init__(self, me: NodeId, revision: int = REVISION) -> None:
         self._revision = revision
         self._ids = PacketIds(me, "d")
         self._queues: dict[NodeId, deque[PieceRequest]] = {}
-        """In the order of turns: a node that was served goes to the end."""
+        """The queued piece requests of each peer. A peer moves to the end when it has
+        been served.
+        """
         self._sending: dict[PacketId, NodeId] = {}
         self._sending_to: Counter[NodeId] = Counter()
         self._pushed: OrderedDict[tuple[Cid, NodeId], Instant] = OrderedDict()
 
     @property
     def usage(self) -> tuple[int, int]:
-        """Pieces under way, and the most that wait for one peer."""
+        """The number of pieces in flight, and the length of the longest request queue of
+        any peer.
+        """
         return len(self._sending), max(map(len, self._queues.values()), default=0)
 
     def on_want(self, peer: NodeId, want: Want, now: Instant) -> list[Effect]:
+        """Queue the pieces that a peer has requested, and start sending as many as the limits
+        allow.
+        """
         if peer not in self._queues and len(self._queues) >= PEERS_MAX:
             return []
         queue = self._queues.setdefault(peer, deque())
@@ -74,8 +92,10 @@ class BlobServer:
         return self._serve(now)
 
     def push(self, cid: Cid, node: NodeId, now: Instant) -> list[Effect]:
-        """Send a small blob to a node that will need it soon; the node requests it if it is
-        lost.
+        """Send a small blob, unrequested, to a node that will soon need it.
+
+        This is best effort. The push is skipped if it was made recently or exceeds the rate limit,
+        and a node that does not receive the blob requests it.
         """
         if now < self._pushed.get((cid, node), now - PUSH_AGAIN_NS) + PUSH_AGAIN_NS:
             return []
@@ -90,7 +110,9 @@ class BlobServer:
         return [ReadBlob(packet, cid, 0, PUSHED_BYTES_MAX, node, PIECE_LIFETIME_NS, whole=True)]
 
     def on_piece_sent(self, packet: PacketId, now: Instant) -> list[Effect]:
-        """The next hop has accepted a piece, or it is lost: there is room for another."""
+        """Free the window slot of a piece that was acknowledged or lost, and serve further
+        requests.
+        """
         peer = self._sending.pop(packet, None)
         if peer is None:
             return []

@@ -1,9 +1,11 @@
-"""Packets and the links that carry them. Read `neighbours.py` first, then `forwarder.py`.
+"""Link management and hop-by-hop packet forwarding. Read `neighbours.py`, then `forwarder.py`.
 
-`Neighbours` keeps one link to each node that the contact plan predicts a contact with: `dialing.py`
-decides which end dials and when again, `handshake.py` checks hellos, `failure_detector.py` finds
-silent links. `standing_links.py` and `bootstrap.py` add links that no plan predicts.
+`Neighbours` keeps one link open to each node with which the contact plan predicts a contact.
+`dialing.py` decides which end dials and when it retries, `handshake.py` validates hello messages,
+and `failure_detector.py` detects dead links with heartbeats. `standing_links.py`, `callers.py` and
+`bootstrap.py` manage links that are not in the plan.
 
-`Forwarder` takes custody of each packet (`custody.py`) until the next hop accepts it, and packs
-small payloads together (`batching.py`). `echo.py` answers pings.
+`Forwarder` implements store-and-forward with custody transfer: it keeps each packet (`custody.py`)
+until the next hop acknowledges it. Under load it combines small payloads into one packet
+(`batching.py`). `echo.py` answers pings.
 """

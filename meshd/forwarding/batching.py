@@ -1,10 +1,12 @@
-"""Packs small payloads for one node into one packet, a parcel, while this node is overloaded.
+"""Batching of small payloads for the same destination into one packet, called a parcel.
 
-A packet costs each hop about as much CPU however little it carries. A node that is late
-(`LocalHealth`), or holds many packets, therefore sends another node one packet in a while, with all
-payloads for it since the last. Interactive payloads are never delayed.
+A packet costs each hop about the same CPU time however little it carries. A node that is overloaded
+(see `LocalHealth`) or holds many packets therefore sends each destination one packet per batching
+interval, containing all small payloads offered since the previous one. Interactive payloads are
+never delayed.
 
-A burst, such as the offers of a bundle, is packed too: it leaves when no event waits.
+Bursts of control messages, such as the offers for a batch of shards, are combined even without
+overload. Such a parcel is sent as soon as the node's event queue is empty.
 """
 
 from __future__ import annotations
@@ -24,36 +26,53 @@ from protocols.priority import Priority
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId, PacketId
 
 PARCEL_PORT = "parcel"
+"""Port of packets whose payload is a `Parcel`, a batch of several smaller payloads."""
 
 SMALL_BYTES = 4_096
+"""Size of the largest payload that may be batched. Larger payloads are sent immediately."""
+
 FULL_BYTES = 64 * 1_024
-"""A payload above the first leaves at once, and so does a parcel above the second."""
+"""Total payload size at which a batch is sent without waiting for its deadline."""
 
 SLACK_SHARE = 4
-"""A payload waits for at most a quarter of what delivery presently takes beyond light time."""
+"""Divisor that turns the current overload delay (`LocalHealth.slack_ns`) into the batching
+interval.
+
+Batching thus adds at most a quarter to the time that delivery already takes beyond light time.
+"""
 
 WAIT_MIN_NS = 50 * MILLISECOND
+"""Shortest batching interval. If the computed one is shorter, the node is not overloaded."""
+
 WAIT_MAX_NS = 2 * SECOND
-"""Less than the time between two renewals of a lease, whose receiver may not be overloaded."""
+"""Longest time for which a payload may wait in a batch.
+
+It is shorter than the interval between lease renewals, because the receiver of a renewal may not be
+overloaded itself and then allows no extra time.
+"""
 
 HELD_MANY = 64
-"""Packets in custody from which on payloads are packed, even if this node is not late."""
+"""Number of packets in custody at which batching starts even if the node is not overloaded."""
 
 BURST_PAYLOADS = 3
+"""Number of closely spaced control payloads for one node at which burst batching starts."""
+
 BURST_GAP_NS = MILLISECOND
-"""Control payloads for one node are a burst from the third on that follows so closely."""
+"""Longest gap between two control payloads that still belong to the same burst."""
 
 REMEMBERED_MAX = 4_096
-"""Parcels under way whose parts are remembered, to report which are lost."""
+"""Maximum number of sent non-bulk parcels whose contents are remembered for loss reports."""
 
 Lane = tuple[NodeId, Priority]
+"""The destination and priority that all payloads of one batch share."""
+
 PartName = tuple[PacketId, str]
-"""A payload in a parcel: the id that its own packet would have, and its port."""
+"""The identity of a payload in a parcel: the packet id it was offered with, and its port."""
 
 
 @dataclass(slots=True)
 class _Batch:
-    """Payloads that will leave in one packet."""
+    """Payloads that are being collected to be sent together in one packet at time `due`."""
 
     due: Instant
     offers: list[PayloadOffered] = field(default_factory=list)
@@ -62,7 +81,7 @@ class _Batch:
 
 
 class PayloadBatcher:
-    """Turns offered payloads into those that leave now, and packets back into payloads."""
+    """Combines small outgoing payloads into parcels, and splits incoming parcels into payloads."""
 
     def __init__(
         self, me: NodeId, local_health: LocalHealth, pace: int, revision: int = REVISION
@@ -76,19 +95,26 @@ class PayloadBatcher:
         self._ids = PacketIds(me, "k")
         self._batches: dict[Lane, _Batch] = {}
         self._free_at: dict[Lane, Instant] = {}
-        """When the next packet may leave."""
+        """Earliest time at which the next packet may be sent, per destination and priority."""
         self._parts: OrderedDict[PacketId, tuple[PartName, ...]] = OrderedDict()
         self._bulk_parts: dict[PacketId, tuple[PartName, ...]] = {}
-        """Bulk parcels until the first hop accepts them. Senders wait for that, so none is
-        dropped.
+        """Contents of each bulk parcel that the first hop has not acknowledged yet.
+
+        Entries are never evicted, because bulk senders wait for the acknowledgement before they
+        send more.
         """
 
     # --- at the source ----------------------------------------------------------------------------
 
     def add(self, offer: PayloadOffered, held_count: int, now: Instant) -> list[PayloadOffered]:
-        """Take a payload; return what leaves now: the payload, a full parcel, or nothing yet.
+        """Add an outgoing payload to a batch, or pass it through if it should not be delayed.
 
-        `held_count`: how many packets are in custody here.
+        Args:
+            held_count: The number of packets currently in this node's custody.
+
+        Returns:
+            What to send now: the payload itself, a parcel that it has filled, or an empty list if
+                the payload waits in a batch.
         """
         lane = offer.destination, offer.priority
         wait_ns = self._wait_ns(held_count)
@@ -118,7 +144,11 @@ class PayloadBatcher:
         return self._burst[offer.destination] >= BURST_PAYLOADS
 
     def flush_due(self, now: Instant, *, all_of_them: bool = False) -> list[PayloadOffered]:
-        """The parcels whose time has come."""
+        """Remove the batches whose deadline has passed and return one payload to send for each.
+
+        Args:
+            all_of_them: Flush every batch regardless of its deadline.
+        """
         self._free_at = {lane: at for lane, at in self._free_at.items() if at > now}
         ready = [lane for lane, batch in self._batches.items() if all_of_them or batch.due <= now]
         return [self._pack(lane, now) for lane in ready]
@@ -164,12 +194,12 @@ class PayloadBatcher:
         )
 
     def on_accepted(self, packet: PacketId) -> list[Effect]:
-        """The first hop has accepted a packet: report that for each payload in it."""
+        """Return a `PayloadAccepted` for each payload in a packet acknowledged by the first hop."""
         parts = self._bulk_parts.pop(packet, None)
         return [PayloadAccepted(name) for name, _ in parts] if parts else [PayloadAccepted(packet)]
 
     def on_lost(self, lost: PayloadLost) -> list[Effect]:
-        """A packet is lost: report that for each payload in it."""
+        """Expand the loss of a packet into one `PayloadLost` for each payload that it carried."""
         parts = self._bulk_parts.pop(lost.packet, None) or self._parts.pop(lost.packet, None)
         if parts is None:
             return [lost]
@@ -179,7 +209,11 @@ class PayloadBatcher:
 
     @staticmethod
     def unpack(packet: Packet) -> list[Effect]:
-        """The payloads of a packet that has arrived, as if each had come in its own."""
+        """Return one `PayloadArrived` for each payload in a packet that has reached this node.
+
+        Payloads from a parcel look as if each had arrived in its own packet. A malformed parcel
+        yields a note with the decoding error instead.
+        """
         arrived = PayloadArrived(
             packet=packet.id,
             source=packet.source,

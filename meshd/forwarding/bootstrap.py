@@ -1,7 +1,8 @@
-"""Bootstrap: finds a way into the mesh for a node without any link.
+"""Bootstrapping: how a node that has no links joins the mesh.
 
-It dials the nodes that its user has configured, a few at a time, and after a while also its
-neighbours of an earlier run. Once planned links are stable, it releases the links it asked for.
+The node dials its configured bootstrap nodes, a few at a time. If that fails for a minute, it also
+tries the neighbours it had before its last restart. Once links from the contact plan are up and
+stable, it closes the bootstrap links.
 """
 
 from __future__ import annotations
@@ -26,48 +27,60 @@ from protocols.record import Presence, Record, read
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 BOOTSTRAP_ROW = "bootstrap/"
+"""Key prefix of the stored rows that hold configured bootstrap addresses, one per node."""
+
 SAVED_ROW = "kept/"
-"""The key of statements that gossip has saved (`meshd/gossip/saved_statements.py`)."""
+"""Key prefix of the statements that gossip stores (`meshd/gossip/saved_statements.py`).
+
+Bootstrap reads the addresses of former neighbours from these rows.
+"""
 
 BOOTSTRAP_MAX = 64
+"""Maximum number of configured bootstrap nodes."""
+
 DIALLED_AT_ONCE = 3
+"""Number of bootstrap candidates that are dialled in parallel."""
 
 SEARCH_AFTER_NS = 2 * SECOND
-"""A node without a link for this long dials configured nodes."""
+"""Time without any link after which a node starts dialling its configured bootstrap nodes."""
 
 FORMER_AFTER_NS = 60 * SECOND
-"""After this long it also dials neighbours of an earlier run, in case the plan has no contact."""
+"""Time without any link after which a node also dials its neighbours from before a restart.
+
+This helps when the contact plan offers no contact.
+"""
 
 ANSWER_NS = 20 * SECOND
-"""How long each few nodes have to answer."""
+"""Time that one group of bootstrap candidates has to answer before the next is dialled."""
 
 STABLE_NS = 10 * SECOND
-"""Planned links that are up for this long replace those that led into the mesh."""
+"""Time for which planned links must stay up before the bootstrap links are closed."""
 
 
 class Bootstrap:
-    """Asks `Neighbours` for standing links while there is no link at all."""
+    """State machine that requests standing links to bootstrap nodes while this node has no link."""
 
     def __init__(
         self, neighbours: Neighbours, configured: tuple[tuple[NodeId, str], ...] = ()
     ) -> None:
         self._neighbours = neighbours
         self._configured = dict(configured)
-        """Nodes and addresses given by the user, on the command line or kept in the store."""
+        """Address of each bootstrap node that the user gave on the command line or stored."""
         self._former: dict[NodeId, str] = {}
-        """Neighbours of an earlier run."""
+        """Last known address of each node that was a neighbour before the restart."""
         self._requested: dict[NodeId, None] = {}
-        """Nodes to which we have asked for a link."""
+        """Nodes to which bootstrap has requested a standing link that it must release later."""
         self._planned_links: dict[NodeId, None] = {}
+        """Neighbours that are connected by a ready link from the contact plan."""
         self._standing_links: dict[NodeId, None] = {}
-        """Nodes with a ready link, by its kind."""
+        """Neighbours that are connected by a ready link outside the contact plan."""
         self._alone_since: Instant | None = None
         self._release_at: Instant | None = None
         self._next_index = 0
         self._dial_at: Instant | None = None
 
     def view(self) -> tuple[tuple[NodeId, str], ...]:
-        """The configured nodes with their addresses, by node."""
+        """Return the configured bootstrap nodes as (node, address) pairs, sorted by node id."""
         return tuple(sorted(self._configured.items()))
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
@@ -107,7 +120,11 @@ class Bootstrap:
                 self._restore_neighbour(value)
 
     def _restore_neighbour(self, row: bytes) -> None:
-        """Its signed address, however old: the node that answers there must still prove its id."""
+        """Read a former neighbour's address from a stored presence statement.
+
+        Expired statements are used too. That is safe, because whoever answers at the address must
+        still prove its identity.
+        """
         try:
             statement = read(msgspec.msgpack.decode(row, type=Record))
         except (ProtocolError, msgspec.DecodeError):
@@ -145,7 +162,10 @@ class Bootstrap:
         return effects
 
     def _dial(self, searching_ns: Duration) -> list[Effect]:
-        """Ask for links to the next few nodes: the configured ones first."""
+        """Request links to the next group of candidates, and cancel the previous group's requests.
+
+        Candidates are tried round-robin, with configured nodes ahead of former neighbours.
+        """
         addresses = dict(self._configured)
         if searching_ns >= FORMER_AFTER_NS:
             addresses = {**self._former, **addresses}

@@ -1,7 +1,8 @@
-"""Callers: nodes that keep a standing link to this one, and are dialled back when it is lost.
+"""Dialling back callers, the nodes that opened a standing link to this node.
 
-A caller dials again by itself, but in vain if this node has moved. The caller still decides: its
-hello says whether it wants the link, and one that does not is forgotten.
+A caller redials a lost link itself, but cannot succeed if this node's address has changed, so this
+node dials back as well. The caller stays in control: its hello message says whether it still wants
+the link, and if it does not, it is forgotten.
 """
 
 from __future__ import annotations
@@ -13,13 +14,16 @@ from meshd.core import Effect, OpenLink, Persist
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 CALLER_ROW = "caller/"
+"""Key prefix of the stored rows that hold the addresses of each caller."""
+
 CALLERS_MAX = 64
-"""Beyond it the one that called longest ago is forgotten."""
+"""Maximum number of remembered callers. The one that connected least recently is evicted."""
 
 FIRST_WAIT_NS = 3 * SECOND
-"""The caller has three tries of its own in this time."""
+"""Delay before a lost caller is first dialled back, which leaves it three attempts of its own."""
 
 WAIT_MAX_NS = 60 * SECOND
+"""Upper bound of the exponential backoff between attempts to dial a caller back."""
 
 
 @dataclass(slots=True)
@@ -30,7 +34,11 @@ class _Caller:
 
 
 class Callers:
-    """Keeps their published addresses over restarts. Waits are real time, as in `DialBackoff`."""
+    """The nodes that opened a standing link to this node, with a dial-back timer for each.
+
+    Their published addresses are persisted across restarts. Delays are in real time: they are
+    multiplied by `pace`, the speed of the mission clock relative to real time.
+    """
 
     def __init__(self, pace: int) -> None:
         self._pace = pace
@@ -46,12 +54,14 @@ class Callers:
                 self._callers[NodeId(key.removeprefix(CALLER_ROW))] = _Caller(addresses)
 
     def add(self, node: NodeId) -> list[Effect]:
-        """Its hello has asked for a standing link."""
+        """Remember a node whose hello asked for a standing link, and reset its dial-back delay."""
         self._callers[node] = _Caller(self._callers.pop(node, _Caller()).addresses)
         return self.forget(next(iter(self._callers))) if len(self._callers) > CALLERS_MAX else []
 
     def locate(self, node: NodeId, addresses: tuple[str, ...]) -> list[Effect]:
-        """Any node has published these addresses."""
+        """Update and persist a caller's published addresses. Nodes that are not callers are
+        ignored.
+        """
         caller = self._callers.get(node)
         if caller is None or caller.addresses == addresses:
             return []
@@ -59,14 +69,19 @@ class Callers:
         return [Persist(CALLER_ROW + node, "\n".join(addresses).encode())]
 
     def forget(self, node: NodeId) -> list[Effect]:
+        """Stop dialling a node back, and delete its stored addresses."""
         return [Persist(CALLER_ROW + node, None)] if self._callers.pop(node, None) else []
 
     def hurry(self) -> None:
-        """This node has moved: earlier failures say nothing about the next dial."""
+        """Reset the backoff of every caller, because this node's own addresses have changed."""
         self._callers = {node: _Caller(caller.addresses) for node, caller in self._callers.items()}
 
     def dial(self, busy: Container[NodeId], now: Instant) -> list[Effect]:
-        """The dials that are due, except to nodes that are linked or dialled for other reasons."""
+        """Return an `OpenLink` for each caller whose dial-back is due, and double its delay.
+
+        Args:
+            busy: Nodes to skip, because they are already linked or are dialled for another reason.
+        """
         effects: list[Effect] = []
         for node, caller in self._callers.items():
             if node in busy or not caller.addresses:

@@ -1,4 +1,9 @@
-"""Custody: the packets that this node is responsible for until the next hop accepts them."""
+"""The store of packets in custody, with the send window of each neighbour.
+
+As in the custody transfer of delay-tolerant networking (DTN), a node is responsible for a packet
+from the time it accepts it until the next hop acknowledges it. This module also builds the rows
+with which relays keep durable packets on disk.
+"""
 
 from __future__ import annotations
 
@@ -15,45 +20,67 @@ from protocols.priority import Priority
 from protocols.types import Instant, NodeId, PacketId
 
 HELD_MAX = 4_096
+"""Maximum number of packets that a node holds in custody."""
+
 HELD_BYTES_MAX = 64 << 20
+"""Maximum total payload size of the packets that a node holds in custody."""
+
 BULK_SHARE = 2
-"""Bulk may fill half of the store, so there is always room for other packets."""
+"""Divisor of the custody limits for bulk packets: they may fill only half of the store.
+
+This leaves room for control and interactive packets.
+"""
 
 TIMERS_MAX = 8 * HELD_MAX
+"""Size of the packet timer heap at which it is rebuilt to discard stale entries."""
 
 BULK_FLIGHT_FACTOR = 4
-"""Bulk has so many times the window of other priorities: 200 Mb/s at a round trip of 150 ms."""
+"""Factor by which the send window for bulk packets exceeds that of the other priorities.
+
+The resulting window sustains 200 Mb/s at a round-trip time of 150 ms.
+"""
 
 FLIGHT_BYTES_MAX = 1 << 20
-"""Sent to one neighbour at one priority and not yet accepted. All three priorities together stay
-below the size of a link's outbox: a full outbox closes its link."""
+"""The send window: maximum unacknowledged payload bytes per neighbour and priority.
+
+Bulk gets `BULK_FLIGHT_FACTOR` times as much. The three windows together must stay below the size of
+a link's send queue, because the link is closed if that queue overflows.
+"""
 
 Key = tuple[PacketId, int]
-"""A packet at one point of its path: its id and the number of hops so far."""
+"""The identity of a packet at one point of its path: its id and the length of its hop list."""
 
 Lane = tuple[NodeId, Priority]
-"""One neighbour and priority: each has a window of its own, so bulk delays only bulk."""
+"""A (neighbour, priority) pair. Each has its own send window, so bulk delays only other bulk."""
 
 CUSTODY_ROW = "custody/"
+"""Key prefix of the stored rows in which a relay keeps durable packets."""
 
 
 def is_durable_relay(packet: Packet) -> bool:
-    """Whether a packet in custody has a row: a durable one that came from a neighbour."""
+    """Return whether a packet in custody is stored on disk.
+
+    Only durable packets received from a neighbour are. The source does not store its own.
+    """
     return packet.durable and len(packet.hops) > 1
 
 
 def custody_row(packet: Packet) -> Persist:
-    """The row of a packet."""
+    """Return the effect that writes a packet in custody to disk."""
     return Persist(_row_key((packet.id, len(packet.hops))), protocols.LINK.encode(packet))
 
 
 def delete_custody_row(key: Key) -> Persist:
-    """Delete the row of a packet. Also without one, later effects wait for the rows before this."""
+    """Return the effect that deletes a packet in custody from disk.
+
+    If the packet has no row, the effect still acts as a write barrier: effects that follow it wait
+    until all earlier writes are committed.
+    """
     return Persist(_row_key(key), None)
 
 
 def restore_packets(rows: Iterable[tuple[str, bytes]]) -> list[Packet]:
-    """The packets among the rows of a store."""
+    """Decode the packets in custody from the (key, value) rows loaded at startup."""
     messages = [protocols.LINK.decode(value) for key, value in rows if key.startswith(CUSTODY_ROW)]
     return [packet for packet in messages if isinstance(packet, Packet)]
 
@@ -64,18 +91,23 @@ def _row_key(key: Key) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Custody:
-    """A packet held here. `sent_to` is None while it waits for a contact or a path."""
+    """The forwarding state of one packet that this node holds."""
 
     packet: Packet
     sent_to: NodeId | None
+    """The neighbour whose acknowledgement is awaited; None while the packet waits to be sent."""
     wake_at: Instant
+    """Time at which the packet is next retransmitted, rerouted or found to have expired."""
     tries: int = 0
+    """Number of times the packet has been transmitted to the current next hop."""
     queued_for: NodeId | None = None
-    """The neighbour with a full window that it waits for."""
+    """The neighbour whose full send window the packet is waiting for, if any."""
     busy_count: int = 0
-    """How many times in a row the next hop had no room for it."""
+    """Number of consecutive times that the next hop has refused the packet as "busy"."""
     due_at: Instant = 0
-    """When the neighbour would have accepted the first copy, if only light took time."""
+    """Time at which the first transmission would be acknowledged if light time were the
+    only delay.
+    """
 
     @property
     def key(self) -> Key:
@@ -83,34 +115,35 @@ class Custody:
 
 
 class CustodyStore:
-    """All packets in custody, the window of each neighbour, and the timer of each packet."""
+    """All packets in this node's custody, with their timers and per-neighbour send windows."""
 
     def __init__(self, revision: int = REVISION) -> None:
         self._bulk_factor = BULK_FLIGHT_FACTOR if revision >= 2 else 1
         self.packets: dict[Key, Custody] = {}
-        """In the order in which they came; only `add`, `update` and `drop` may change it."""
+        """The held packets in arrival order. Only `add`, `update` and `drop` may modify this."""
         self.bytes = 0
         self.bulk_count = self.bulk_bytes = 0
         self.flight: Counter[Lane] = Counter()
-        """Bytes sent to each neighbour at each priority and not yet accepted."""
+        """Payload bytes in flight (sent but not acknowledged), per neighbour and priority."""
         self.timers: list[tuple[Instant, Key]] = []
         self._queues: dict[Lane, dict[Key, None]] = {}
 
     # --- queries ----------------------------------------------------------------------------------
 
     def waiting(self) -> list[Key]:
-        """Packets that are not on their way to a neighbour."""
+        """Return the keys of the held packets that are not in flight to any neighbour."""
         return [key for key, custody in self.packets.items() if custody.sent_to is None]
 
     def sent_to(self, node: NodeId) -> list[Key]:
+        """Return the keys of the packets that were sent to `node` and are not acknowledged yet."""
         return [key for key, custody in self.packets.items() if custody.sent_to == node]
 
     def queued_for(self, lane: Lane) -> list[Key]:
-        """Packets that wait for the window of this neighbour, in order."""
+        """Return the keys of the packets that wait for room in one send window, in queue order."""
         return list(self._queues.get(lane, ()))
 
     def queued_bytes(self) -> Counter[NodeId]:
-        """By neighbour: sent and not yet accepted, or waiting for its window."""
+        """Return, per neighbour, the payload bytes in flight or waiting for its send window."""
         queued: Counter[NodeId] = Counter()
         for (node, _), size in self.flight.items():
             queued[node] += size
@@ -119,6 +152,7 @@ class CustodyStore:
         return queued
 
     def has_room(self, packet: Packet) -> bool:
+        """Return whether a packet fits within the store's limits on packet count and bytes."""
         size = len(packet.payload)
         if packet.priority is Priority.BULK and (
             self.bulk_count >= HELD_MAX // BULK_SHARE
@@ -128,13 +162,20 @@ class CustodyStore:
         return len(self.packets) < HELD_MAX and self.bytes + size <= HELD_BYTES_MAX
 
     def is_window_full(self, node: NodeId, packet: Packet) -> bool:
-        """Whether a neighbour has to accept earlier packets before it is sent this one."""
+        """Return whether `packet` must wait until `node` has acknowledged earlier packets.
+
+        An empty window admits a packet of any size.
+        """
         flight = self.flight[node, packet.priority]
         factor = self._bulk_factor if packet.priority is Priority.BULK else 1
         return flight > 0 and flight + len(packet.payload) > factor * FLIGHT_BYTES_MAX
 
     def next_deadline(self) -> Instant | None:
-        """Of a packet still held: most are accepted long before their timer."""
+        """Return the time of the earliest packet timer, or None if no timer is set.
+
+        Stale timers are discarded on the way. They are common, because most packets are
+        acknowledged long before their timer fires.
+        """
         while self.timers:
             at, key = self.timers[0]
             custody = self.packets.get(key)
@@ -146,7 +187,9 @@ class CustodyStore:
     # --- changes ----------------------------------------------------------------------------------
 
     def add(self, packet: Packet, now: Instant) -> Custody:
-        """Take custody of a packet; `update` must set its timer next."""
+        """Take custody of a packet. The caller must then call `update` to set the
+        packet's timer.
+        """
         custody = Custody(packet, None, now)
         assert custody.key not in self.packets, f"{custody.key} is held already"
         self.packets[custody.key] = custody
@@ -154,7 +197,7 @@ class CustodyStore:
         return custody
 
     def update(self, custody: Custody) -> None:
-        """Replace the state of a packet that is held."""
+        """Replace the state of a held packet, and update its window accounting and its timer."""
         key = custody.key
         self._uncount(key)
         self.packets[key] = custody
@@ -170,14 +213,14 @@ class CustodyStore:
             heapq.heapify(self.timers)
 
     def drop(self, key: Key) -> Packet:
-        """End custody of a packet."""
+        """Remove a packet from custody and return it."""
         self._uncount(key)
         packet = self.packets.pop(key).packet
         self._count(packet, -1)
         return packet
 
     def due(self, now: Instant) -> Iterator[Custody]:
-        """Each packet whose timer has fired, in its state at that moment."""
+        """Yield the current state of each packet whose timer has expired by `now`."""
         while self.timers and self.timers[0][0] <= now:
             at, key = heapq.heappop(self.timers)
             custody = self.packets.get(key)
@@ -185,7 +228,7 @@ class CustodyStore:
                 yield custody
 
     def _uncount(self, key: Key) -> None:
-        """Remove a packet from the window or queue that it is counted in."""
+        """Remove a packet from the in-flight byte count or the send queue that includes it."""
         custody = self.packets[key]
         if custody.sent_to is not None:
             self.flight[custody.sent_to, custody.packet.priority] -= len(custody.packet.payload)

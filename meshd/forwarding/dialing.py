@@ -1,4 +1,4 @@
-"""Which end of a link dials, and when it dials again after a failure."""
+"""Dialling policy: which end of a link dials, dial timeouts, and backoff after failures."""
 
 from __future__ import annotations
 
@@ -7,53 +7,73 @@ from collections.abc import Container, Iterable, Iterator
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
 DIAL_TIMEOUT_NS = 15 * SECOND
-"""A dial without an answer by then has failed."""
+"""Mission time after which an unanswered dial counts as failed."""
 
 DIAL_REAL_NS = 3 * SECOND
-"""What a dial may take by the computers' own clock, however fast mission time is."""
+"""Lower bound of the dial timeout in real time, which applies when the mission clock runs fast."""
 
 NOT_DIALLED_NS = 8 * SECOND
-"""A planned link that the other end has not dialled by then counts as down."""
+"""Time to wait for the other end to dial a planned link.
+
+After that, this node reports the link as down and dials it itself.
+"""
 
 RETRY_FIRST_NS = 500 * MILLISECOND
+"""Delay before the first retry of a failed dial. It doubles with each further failure."""
+
 RETRY_MAX_NS = 8 * SECOND
+"""Upper bound of the exponential backoff between dial attempts."""
 
 UNTRUSTED_RETRY_NS = 60 * SECOND
-"""A node without a valid certificate cannot announce a new one: it is dialled again this often."""
+"""Interval at which a node whose certificate is no longer valid is redialled.
+
+Such a node has no links over which to announce a renewed certificate, so it has to be polled.
+"""
 
 
 def dial_timeout_ns(pace: int) -> Duration:
-    """How long a dial may take where mission time is `pace` times as fast as the computers."""
+    """Return the dial timeout in mission time, for a clock running `pace` times as fast as real
+    time.
+    """
     return max(DIAL_TIMEOUT_NS, DIAL_REAL_NS * pace)
 
 
 def light_allowance_ns(light_ns: Duration) -> Duration:
-    """What a far link adds to the time-outs of its handshake, which takes 16 light times.
+    """Return the extra time to add to dial and handshake timeouts on a very long link.
 
-    The fixed ones cover 200 ms of light: from the ground to beyond the geostationary ring.
+    Setting up a link takes 16 one-way light times. The fixed timeouts already cover a light time of
+    200 ms, which reaches from the ground to beyond geostationary orbit.
+
+    Args:
+        light_ns: The one-way light time of the link.
     """
     return 20 * max(0, light_ns - 200 * MILLISECOND)
 
 
 class DialRoles:
-    """The node with the lower id dials.
+    """Decides which end of a planned link dials: normally the node with the lower id.
 
-    The other end waits, but not for ever, and then dials too: the first may have had a reason that
-    no longer holds, such as a certificate that has been renewed since.
+    The other end waits for a limited time and then dials too. The first node may be holding back
+    for a reason that no longer applies, such as an expired certificate that has since been renewed.
     """
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
         self._waits: dict[NodeId, Instant] = {}
-        """Until when each node has time to dial."""
+        """Deadline by which each peer is expected to have dialled this node."""
         self._taken: dict[NodeId, None] = {}
-        """Nodes that this one dials in their place."""
+        """Peers that missed their deadline to dial, so that this node dials them instead."""
 
     def we_dial(self, node: NodeId) -> bool:
         return self._me < node or node in self._taken
 
     def take_over(self, node: NodeId, patience_ns: Duration, now: Instant) -> bool:
-        """Whether the other end has had its time to dial, so that this one does from now on."""
+        """Take over dialling from a peer that has not dialled in time, and return whether it did
+        so.
+
+        The first call for a peer starts a wait of `patience_ns`. Calls return False until that wait
+        has ended.
+        """
         if self._waits.setdefault(node, now + patience_ns) > now:
             return False
         del self._waits[node]
@@ -61,12 +81,12 @@ class DialRoles:
         return True
 
     def retain(self, nodes: Container[NodeId]) -> None:
-        """Forget all other nodes."""
+        """Discard the dialling state of every peer that is not in `nodes`."""
         for node in [node for node in (*self._waits, *self._taken) if node not in nodes]:
             self.forget(node)
 
     def forget(self, node: NodeId) -> None:
-        """There is a link, or none is needed: next time the other end has its time again."""
+        """Restore the default dialling roles for a peer whose link is up or no longer needed."""
         self._waits.pop(node, None)
         self._taken.pop(node, None)
 
@@ -75,10 +95,11 @@ class DialRoles:
 
 
 class DialBackoff:
-    """When a node may be dialled again: the wait doubles with each failure, up to a bound.
+    """Per-node exponential backoff for dialling: the delay doubles with each failure, up to a cap.
 
-    Waits are real time: where mission time is `pace` times as fast, dials that fail because the
-    computers are busy must not keep them busy.
+    Delays are in real time: they are multiplied by `pace`, the speed of the mission clock relative
+    to real time. Otherwise a fast clock would cause rapid retries that add to the very overload
+    that made the dials fail.
     """
 
     def __init__(self, pace: int = 1) -> None:
@@ -86,19 +107,24 @@ class DialBackoff:
         self._at: dict[NodeId, Instant] = {}
         self._waits: dict[NodeId, Duration] = {}
 
-    def failed(self, node: NodeId, now: Instant, *, barred: bool) -> None:
-        """A dial failed, or a link went down."""
+    def failed(self, node: NodeId, now: Instant, *, excluded: bool) -> None:
+        """Record a failed dial or a lost link, and schedule the next attempt.
+
+        Args:
+            excluded: The link is ruled out for now by an invalid certificate or a duplicate key, so
+                the retry comes after `UNTRUSTED_RETRY_NS` instead of the usual backoff.
+        """
         wait = min(RETRY_MAX_NS, self._waits.get(node, RETRY_FIRST_NS // 2) * 2)
         self._waits[node] = wait
-        self._at[node] = now + (UNTRUSTED_RETRY_NS if barred else wait) * self._pace
+        self._at[node] = now + (UNTRUSTED_RETRY_NS if excluded else wait) * self._pace
 
     def forget(self, node: NodeId) -> None:
-        """There is a link, or a new request for one."""
+        """Reset the backoff for a node, because its link is up or has been requested anew."""
         self._at.pop(node, None)
         self._waits.pop(node, None)
 
     def retain(self, nodes: Iterable[NodeId]) -> None:
-        """Forget all other nodes."""
+        """Reset the backoff of every node that is not in `nodes`."""
         for node in self._at.keys() - nodes:
             self.forget(node)
 
@@ -106,4 +132,5 @@ class DialBackoff:
         return self._at.get(node, now) > now
 
     def items(self) -> Iterator[tuple[NodeId, Instant]]:
+        """Iterate over (node, earliest time of the next dial) for the nodes that are backed off."""
         return iter(self._at.items())

@@ -1,4 +1,4 @@
-"""Echo: answers pings. A payload on port "ping" returns unchanged on port "pong"."""
+"""The ping responder: a payload received on port "ping" is sent back unchanged to port "pong"."""
 
 from __future__ import annotations
 
@@ -7,12 +7,17 @@ from protocols.forward import answer_id
 from protocols.types import SECOND, Instant
 
 PING_PORT = "ping"
+"""Port on which every node answers pings."""
+
 PONG_PORT = "pong"
+"""Port to which the reply to a ping is sent."""
+
 PONG_LIFETIME_NS = 60 * SECOND
+"""Time to live of the packet that carries the reply to a ping."""
 
 
 class Echo:
-    """The smallest machine. Its answer is a packet of its own and takes its own path back."""
+    """State machine that answers pings. Each reply is a new packet and is routed independently."""
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         if not isinstance(event, PayloadArrived) or event.port != PING_PORT:

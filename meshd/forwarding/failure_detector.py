@@ -1,4 +1,7 @@
-"""The failure detector: sends heartbeats on silent links, and gives up links that stay silent."""
+"""Heartbeat-based failure detection for links.
+
+An idle link is probed with heartbeats, and is declared dead if it stays silent.
+"""
 
 from __future__ import annotations
 
@@ -10,61 +13,90 @@ from meshd.routing.local_health import LocalHealth
 from protocols.types import SECOND, Duration, Instant, LinkId
 
 HEARTBEAT_NS = SECOND
-"""A link that is silent for this long gets heartbeats. It is given up after as much again and a
-round trip: so long it takes to notice a stopped process or a cut."""
+"""Time without any received frame after which a link is probed with heartbeats.
+
+The link is declared dead after twice this time plus a round trip, which is therefore how long it
+takes to detect a stopped process or a cut link.
+"""
 
 HEARTBEATS = 5
-"""Sent meanwhile: where one frame in 100 is lost, all five exchanges fail in one of 3e8 silences.
+"""Number of unanswered heartbeats after which a link is declared dead.
+
+At a frame loss rate of 1%, all five exchanges fail by chance in one of 3e8 idle periods.
 """
 
 _ASLEEP_SHARE = 10
-"""A node that wakes later than a tenth of a heartbeat was not able to receive meanwhile."""
+"""Divisor of the heartbeat interval that gives the threshold for detecting a local stall.
+
+If a timer fires more than a tenth of the interval late, the node is assumed to have been unable to
+receive, and the delay does not count as silence of its neighbours.
+"""
 
 _TURNS_OF_AN_ANSWER = 10
-"""Of the event loop, at a neighbour as slow as this node: each is as late as this node was."""
+"""Number of event loop iterations that a neighbour is assumed to need to answer a heartbeat.
+
+This node's own timer lateness is multiplied by it to estimate how much extra time an equally
+overloaded neighbour needs.
+"""
 
 _SLACK_BEATS_MAX = 8
+"""Maximum extension of the silence timeout after a late timer, in heartbeat intervals."""
+
 _SLOW_BEATS = 10
-"""In heartbeats: how much more silence a node that was late tolerates at most, and for how long."""
+"""Time for which the silence timeout stays extended after a late timer, in heartbeat intervals."""
 
 _DELAYS_MAX = 8
+"""Number of recent samples whose minimum is taken as the delay of a link."""
+
 _PROBE_BEATS = 5
+"""Minimum spacing, in heartbeat intervals, of delay probes from the end that was dialled."""
 
 DELAY_STEP_NS = SECOND // 1_000
-"""Routes follow a measured delay that differs by this and by a third: all nodes must hear of it."""
+"""Smallest change in a link's measured delay that is reported to routing.
+
+The change must also be at least a third of the previous delay. Smaller changes are ignored because
+each report has to be gossiped to every node.
+"""
 
 
 class HandshakeResult(NamedTuple):
-    """What the handshake of a link has measured."""
+    """The properties of a newly established link that determine its failure detection timeouts."""
 
     dialled: bool
+    """Whether this node is the end that dialled."""
     delay_ns: Duration
+    """One-way delay of the link, as half the round-trip time of the handshake."""
     queue_ns: Duration = 0
-    """How long full queues may take to empty at the rate of the contact."""
+    """Worst-case queueing delay: the time to drain full send queues at the contact's data rate."""
 
 
 @dataclass(slots=True)
 class _Watch:
+    """The failure detector's state for one link."""
+
     heard_at: Instant
     quiet_ns: Duration
-    """Silence before the first heartbeat."""
+    """Length of silence after which the first heartbeat is sent."""
     delay_ns: Duration
-    """One way: by the handshake, then the least of the last few answers."""
+    """One-way delay: first from the handshake, then the minimum of recent heartbeat samples."""
     queue_ns: Duration
-    """How long frames ahead of an answer may take to leave."""
+    """Longest time that a heartbeat and its reply may wait behind other frames."""
     heartbeats: int = 0
-    """Sent since the last frame came."""
+    """Number of heartbeats sent since the last frame was received."""
     probe_at: Instant = 0
-    """When the end that only answers heartbeats measures the link itself."""
+    """Earliest time at which the end that normally only answers heartbeats may send a
+    delay probe.
+    """
     delays: deque[Duration] = field(default_factory=lambda: deque(maxlen=_DELAYS_MAX))
 
 
 class FailureDetector:
-    """Watches ready links. Any frame shows that the other end is alive.
+    """Detects dead links by heartbeats. Any received frame counts as a sign of life.
 
-    A node that wakes late was suspended or is overloaded: silence in that time does not count, and
-    for a while it is more patient with all links, as in Lifeguard's local health. It also waits as
-    long as its neighbours have lately taken to answer. With `beat_ns` = 0 nothing is watched.
+    Timeouts adapt to local health, as in Lifeguard. If this node's timer fires late, the node was
+    suspended or is overloaded: it does not count that time as silence, and extends the timeouts of
+    all links for a while. Timeouts also grow with the recent response times of neighbours. A
+    heartbeat interval (`beat_ns`) of 0 disables detection.
     """
 
     def __init__(self, beat_ns: Duration, local_health: LocalHealth) -> None:
@@ -76,37 +108,52 @@ class FailureDetector:
         self._deadline: Instant | None = None
 
     def begin(self, link: LinkId, now: Instant, handshake: HandshakeResult) -> None:
-        """Watch a link. The end that dialled sends heartbeats first, which serve both ends."""
+        """Start monitoring a link whose handshake has completed.
+
+        The end that dialled has the shorter idle timeout, so normally only that end sends
+        heartbeats. One exchange proves liveness to both ends.
+        """
         if self._heartbeat_ns:
             quiet_ns = self._heartbeat_ns if handshake.dialled else self._heartbeat_ns * 5 // 4
             self._watches[link] = _Watch(now, quiet_ns, handshake.delay_ns, handshake.queue_ns)
             self._set_deadline()
 
     def end(self, link: LinkId) -> None:
+        """Stop monitoring a link."""
         if self._watches.pop(link, None) is not None:
             self._set_deadline()
 
     def on_frame(self, link: LinkId, now: Instant) -> None:
-        """A frame came. The deadline stays, as frames are many: it may then fire in vain."""
+        """Record that a frame was received on a link, which resets the link's silence timer.
+
+        The detector's deadline is not recomputed, as that would be too costly per frame. The timer
+        may therefore fire with nothing to do.
+        """
         watch = self._watches.get(link)
         if watch is not None:
             watch.heard_at = now
             watch.heartbeats = 0
 
     def on_heartbeat_reply(self, link: LinkId, sent_at: Instant, now: Instant) -> None:
-        """The answer to a heartbeat sent at `sent_at`: it measures the round trip."""
+        """Take a delay sample from the reply to a heartbeat that was sent at `sent_at`."""
         watch = self._watches.get(link)
         if watch is not None:
             watch.delays.append(max(0, now - sent_at) // 2)
             watch.delay_ns = min(watch.delays)
 
     def delay_ns(self, link: LinkId) -> Duration | None:
-        """One way, the least of the last few measurements; None before the first."""
+        """Return a link's one-way delay as the minimum of recent samples, or None without
+        samples.
+        """
         watch = self._watches.get(link)
         return watch.delay_ns if watch is not None and watch.delays else None
 
     def changed_delay_ns(self, link: LinkId, known_ns: Duration) -> Duration | None:
-        """The delay if it is clearly another. A longer one may be load: it must have lasted."""
+        """Return a link's measured delay if it differs significantly from `known_ns`, else None.
+
+        A decrease is reported at once. An increase may be transient load, so it is reported only if
+        a full window of samples confirms it.
+        """
         delay_ns = self.delay_ns(link)
         if delay_ns is None or abs(delay_ns - known_ns) < max(DELAY_STEP_NS, known_ns // 3):
             return None
@@ -114,7 +161,11 @@ class FailureDetector:
         return delay_ns if delay_ns < known_ns or has_lasted else None
 
     def take_probe(self, link: LinkId, now: Instant) -> bool:
-        """Whether a heartbeat of this end is to go with its answer to one."""
+        """Return whether to send a heartbeat of our own along with a heartbeat reply.
+
+        The end that was dialled rarely initiates heartbeats, so it needs these probes to measure
+        the delay. Returning True starts the wait until the next probe.
+        """
         watch = self._watches.get(link)
         if watch is None or watch.quiet_ns == self._heartbeat_ns or now < watch.probe_at:
             return False
@@ -125,7 +176,7 @@ class FailureDetector:
         return self._deadline
 
     def poll(self, now: Instant) -> tuple[list[LinkId], list[LinkId]]:
-        """The links that get a heartbeat now, and those that have been silent for too long."""
+        """Process expired timers and return (links to send a heartbeat on, links declared dead)."""
         if self._deadline is None or self._deadline > now:
             return [], []
         self._count_lateness(now - self._deadline, now)
@@ -143,6 +194,7 @@ class FailureDetector:
         return heartbeats, silent
 
     def _count_lateness(self, late_ns: Duration, now: Instant) -> None:
+        """Extend the silence timeouts because this node's own timer fired `late_ns` late."""
         slack_ns = min(_TURNS_OF_AN_ANSWER * late_ns, _SLACK_BEATS_MAX * self._heartbeat_ns)
         if slack_ns >= self._slack_ns or now >= self._slow_until:
             self._slack_ns = slack_ns
@@ -153,7 +205,9 @@ class FailureDetector:
             watch.heard_at += late_ns
 
     def _next_at(self, watch: _Watch) -> Instant:
-        """When its next heartbeat is due; after the last one, when it counts as silent."""
+        """Return when a link's next heartbeat is due or, after the last one, when it is declared
+        dead.
+        """
         round_ns = 2 * watch.delay_ns + watch.queue_ns
         slack_ns = max(self._slack_ns, self._local_health.near_ns)
         patience_ns = 2 * self._heartbeat_ns + round_ns + slack_ns - watch.quiet_ns

@@ -1,9 +1,9 @@
-"""Forwarder: store-and-forward with custody.
+"""Store-and-forward packet delivery with hop-by-hop custody transfer.
 
-Every node routes each packet by its own table, and keeps it until the next hop has accepted it. A
-neighbour that refuses a packet, or does not answer, is marked on the packet as a dead link, and the
-packet takes another path. `_route` decides where a packet goes next, `_receive` whether to accept
-one.
+Every node routes each packet by its own table, and keeps and retransmits it until the next hop
+acknowledges it with `Accepted`. If a neighbour refuses the packet or does not answer, that link is
+marked as dead in the packet's header and the packet takes another route. `_route` decides where a
+packet goes next, and `_receive` decides whether to accept one.
 """
 
 from __future__ import annotations
@@ -66,56 +66,77 @@ from protocols.priority import Priority
 from protocols.types import SECOND, Duration, Instant, NodeId, PacketId
 
 REPORT_PORT = "report"
+"""Port on which the source of a packet receives `Undelivered` reports from other nodes."""
+
 REPORT_LIFETIME_NS = 60 * SECOND
+"""Time to live of a packet that reports a delivery failure to the source."""
 
 SEEN_MAX = 16_384
+"""Number of recent packets remembered for duplicate detection, both per hop and on delivery."""
 
 ACK_MARGIN_NS = 2 * SECOND
-"""How long a busy neighbour may take to answer, beyond two light times."""
+"""Minimum time, beyond the round-trip light time, to wait for a packet's acknowledgement.
+
+The margin is multiplied by the number of the transmission attempt.
+"""
 
 LATENESS_FACTOR = 2
-"""A neighbour has at least this many times as long as it took lately: otherwise an overloaded one
-would get everything twice and fall further behind.
+"""Factor applied to a neighbour's recent acknowledgement delay in the retransmission timeout.
+
+Without this adaptation, an overloaded neighbour would receive every packet twice and fall further
+behind.
 """
 
 TRIES_MAX = 3
+"""Number of unacknowledged transmissions to one neighbour after which a packet is rerouted."""
 
 BUSY_NS = SECOND // 5
-"""How long bulk waits for a neighbour that had no room for it."""
+"""Delay before retrying a bulk packet that the next hop refused as "busy" for lack of room."""
 
 BUSY_MAX = 25
-"""How many times it waits so, before it takes another path."""
+"""Number of retries after "busy" refusals before a bulk packet is rerouted."""
 
 HANDOVER_NS = 5 * SECOND
-"""How long a neighbour has to accept a packet that this node hands over before it stops."""
+"""Acknowledgement timeout for packets that a node passes to a neighbour while shutting down."""
 
 RETRY_NS = SECOND
-"""How often a packet without a path is routed again when no event does so."""
+"""Interval at which routing is retried for a packet that has no usable route or link."""
 
 LINK_NEWS_NS = 2 * SECOND
-"""By then all nodes know of a link that is down, so a packet need not remember it."""
+"""Time within which gossip is expected to tell every node that a link is down.
+
+After that, packets no longer need to carry the link in their own list of dead links.
+"""
 
 RETURNS_MAX = 3
-"""A packet that turns back for the third time rides the front of some news: the nodes ahead of it
-know less than those behind. It would circle there, away from its destination, until its hop limit;
-so it waits, once, until all know the same. To go back several hops in a row is one return."""
+"""Number of times a packet turns back to a visited node before it pauses for routes to converge.
+
+Such a packet is in a transient routing loop: the nodes ahead of it have not yet heard of a link
+change that the nodes behind it know about. It would circle until its hop limit, so it waits once,
+for `LINK_NEWS_NS`. Backtracking several hops in a row counts as one turn.
+"""
 
 
 def _is_answer(offer: PayloadOffered) -> bool:
-    """Reports, pongs and receipts. No user chose their lifetime: it follows the way back."""
+    """Return whether a payload is an automatic reply: a loss report, a pong or a letter receipt.
+
+    No user chose the lifetime of these payloads, so it may be extended to fit the return route.
+    """
     return offer.port in (REPORT_PORT, "pong") or (offer.port == "letter" and not offer.durable)
 
 
 class ForwarderTables(NamedTuple):
-    """What a forwarder works on. The tables are its own: they change with the next event."""
+    """Live references to a forwarder's internal state. The contents change with the next event."""
 
     custody: CustodyStore
     seen: Mapping[Key, None]
+    """Keys of recently accepted packets, used to recognise retransmissions."""
     delivered: Mapping[PacketId, None]
+    """Ids of packets recently delivered at this node, used to suppress duplicates."""
 
 
 class Forwarder:
-    """Routes each packet by this node's own table; keeps it until the next hop accepts."""
+    """State machine that routes packets and holds each one until the next hop acknowledges it."""
 
     def __init__(
         self,
@@ -136,11 +157,14 @@ class Forwarder:
         self._delivered: OrderedDict[PacketId, None] = OrderedDict()
         self._draining = False
         self._late: dict[NodeId, Duration] = {}
-        """The longest time beyond light time that each neighbour lately took to accept a packet."""
+        """Decaying maximum of each neighbour's acknowledgement delay beyond light time."""
         self._last_bulk: dict[NodeId, tuple[Instant, Instant]] = {}
-        """When the bulk packet that each neighbour accepted last was due, and when it did."""
+        """The due time and the arrival time of the latest bulk acknowledgement from each
+        neighbour.
+        """
 
     def view(self) -> tuple[Custody, ...]:
+        """Return the packets in custody, sorted by packet id and hop count."""
         return tuple(self._custody.packets[key] for key in sorted(self._custody.packets))
 
     def tables(self) -> ForwarderTables:
@@ -181,7 +205,7 @@ class Forwarder:
         return min((at for at in times if at is not None), default=None)
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
-        """Resume custody of packets accepted before a restart."""
+        """Take custody of the durable packets stored before a restart, and route them."""
         effects: list[Effect] = []
         for packet in restore_packets(rows):
             custody = self._custody.add(packet, now)
@@ -193,6 +217,7 @@ class Forwarder:
         return [effect for offer in offers for effect in self._offer(offer, now)]
 
     def _offer(self, offer: PayloadOffered, now: Instant) -> list[Effect]:
+        """Build a packet from a local payload and route it, or report why it cannot be sent."""
         packet = Packet(
             id=offer.packet,
             source=self._me,
@@ -227,12 +252,15 @@ class Forwarder:
         return self._route(self._custody.add(authentic(packet, self._authenticator), now), now)
 
     def _receive(self, node: NodeId, packet: Packet, now: Instant) -> list[Effect]:
+        """Acknowledge or refuse a packet from a neighbour, and deliver or forward it if
+        it is new.
+        """
         hops = len(packet.hops)
         key = (packet.id, hops)
         if not packet.hops or packet.hops[-1].node != node:
             return self._neighbours.send(node, Refused(packet.id, hops, "bad-hops"))
         accepted = self._neighbours.send(node, Accepted(packet.id, hops))
-        if self._is_forged(packet):  # accepted to end it here, and not remembered
+        if self._is_forged(packet):  # acknowledge to stop retransmissions, then discard it
             fields: dict[str, str | int | float] = {
                 "packet": packet.id,
                 "source": packet.source,
@@ -253,20 +281,23 @@ class Forwarder:
         onward = self._carry(self._stamp(packet, now), now)
         if not packet.durable:
             return accepted + onward
-        # The packet travels on at once; only the acknowledgement waits for the disk.
+        # The packet is forwarded immediately. Only the acknowledgement waits for the disk write.
         return [*onward, *self._on_disk(packet, hops + 1), *accepted]
 
     def _is_forged(self, packet: Packet) -> bool:
-        """Whether a packet to this node, or in its name, has no valid code of its source.
+        """Return whether a packet to or from this node has an invalid authentication code (MAC).
 
-        Other packets are carried unchecked: only their destinations can check them.
+        Packets in transit are never considered forged, because only their source and destination
+        have the key to check them.
         """
         ours = self._me in (packet.source, packet.destination)
         return ours and not is_authentic(packet, self._me, self._authenticator)
 
     def _carry(self, packet: Packet, now: Instant) -> list[Effect]:
-        """Deliver a packet that has just come, send it on, or give it up."""
-        if packet.expires_at <= now:  # a neighbour that kept it may send it again after its end
+        """Deliver or forward a newly accepted packet, or drop it if it has run out of
+        time or hops.
+        """
+        if packet.expires_at <= now:  # a neighbour could replay a packet after it has expired
             return self._give_up(packet, "expired", now)
         if packet.destination == self._me:
             return self._deliver(packet)
@@ -275,7 +306,11 @@ class Forwarder:
         return self._route(self._custody.add(packet, now), now)
 
     def _on_disk(self, packet: Packet, hops: int) -> list[Effect]:
-        """Make later effects wait until a durable packet is on disk, or deleted there."""
+        """Return the write that the acknowledgement of a durable packet must wait for.
+
+        The write stores the packet if it is still in custody, and otherwise deletes its row, which
+        acts as a write barrier. For a packet that is not durable, the list is empty.
+        """
         if not packet.durable:
             return []
         custody = self._custody.packets.get((packet.id, hops))
@@ -286,6 +321,9 @@ class Forwarder:
         ]
 
     def _on_accepted(self, node: NodeId, key: Key, now: Instant) -> list[Effect]:
+        """End custody of an acknowledged packet, and send packets that were waiting for
+        the window.
+        """
         custody = self._custody.packets.get(key)
         if custody is None or custody.sent_to != node:
             return []
@@ -311,10 +349,11 @@ class Forwarder:
         return [delete_custody_row(key)] if is_durable_relay(packet) else []
 
     def _stamp(self, packet: Packet, now: Instant) -> Packet:
-        """The packet with this hop added.
+        """Return a copy of a packet with this node appended to its hop list.
 
-        If it was here before, the link that it left by has led back: that link is dead for this
-        packet, or two nodes with different tables would pass it back and forth.
+        If the packet has been here before, the link by which it left has led it back, and is marked
+        as dead for this packet. Otherwise two nodes with different routing tables would bounce it
+        back and forth.
         """
         returned = [
             (self._me, after.node)
@@ -349,7 +388,12 @@ class Forwarder:
         return effects
 
     def _behind_bulk_until(self, custody: Custody) -> Instant:
-        """A packet is not late while a slow link still delivers those that were sent before it."""
+        """Return the time until which to postpone retransmitting a bulk packet, or 0 not to
+        postpone.
+
+        While a slow link is still acknowledging packets that were sent earlier, this packet is
+        presumed to be queued behind them rather than lost.
+        """
         if custody.packet.priority is not Priority.BULK or custody.sent_to not in self._last_bulk:
             return 0
         due_at, accepted_at = self._last_bulk[custody.sent_to]
@@ -357,8 +401,10 @@ class Forwarder:
         return until if due_at <= custody.due_at else 0
 
     def _hand_over(self, now: Instant) -> list[Effect]:
-        """Accept no more packets to forward. Those that wait here go to the neighbour that can
-        deliver them first without this node; those that have none stay.
+        """Start draining for shutdown: refuse further transit packets and pass on the waiting ones.
+
+        Each waiting packet goes to the neighbour that can deliver it earliest without this node. If
+        there is no such neighbour, the packet stays here.
         """
         self._draining = True
         effects = self._offer_all(self._batcher.flush_due(now, all_of_them=True), now)
@@ -377,13 +423,15 @@ class Forwarder:
     # --- one packet -------------------------------------------------------------------------------
 
     def _route(self, custody: Custody, now: Instant) -> list[Effect]:
-        """Send a packet to its next hop, or hold it until it can leave."""
+        """Send a packet to its next hop, hold it until it can be sent, or drop it if it has
+        expired.
+        """
         packet = custody.packet
         if packet.expires_at <= now:
             dropped = self._drop(custody.key)
             return self._give_up(packet, "expired", now) + dropped
         if (until := self._circling_until(packet)) > now:
-            packet = msgspec.structs.replace(packet, dead=())  # most of them only led back
+            packet = msgspec.structs.replace(packet, dead=())  # most marks came from loops only
             return self._requeue(replace(custody, packet=packet), until)
         if not self._router.is_ruled(self._me, packet.destination):
             hop = self._router.next_hop(packet.destination, now, packet.dead, len(packet.payload))
@@ -397,7 +445,12 @@ class Forwarder:
         return self._send(custody, hop, now)
 
     def _circling_until(self, packet: Packet) -> Instant:
-        """When a packet may go on that has come back here as its RETURNS_MAX-th return; else 0."""
+        """Return the time until which a packet caught in a routing loop must pause, or 0 for no
+        pause.
+
+        A packet pauses only at the node where it turns back for the `RETURNS_MAX`-th time, and only
+        if enough of its lifetime remains.
+        """
         if len(packet.hops) <= 2 * RETURNS_MAX or self._revision < 2:
             return 0
         nodes = [hop.node for hop in packet.hops]
@@ -411,9 +464,12 @@ class Forwarder:
         return until if until + LINK_NEWS_NS < packet.expires_at else 0
 
     def _send(self, custody: Custody, hop: NextHop | None, now: Instant) -> list[Effect]:
+        """Transmit a packet to `hop` and set its retransmission timer, or requeue it if it must
+        wait.
+        """
         packet = custody.packet
         if hop is None and packet.dead:
-            # Every path left is dead for it; some of these links may be up again.
+            # Every route uses a link marked dead. Clear the marks, as some may have recovered.
             packet = msgspec.structs.replace(packet, dead=())
             custody = replace(custody, packet=packet)
         retry_at = now + RETRY_NS * self._router.pace
@@ -431,12 +487,12 @@ class Forwarder:
             tries = custody.tries + 1
             due_at = custody.due_at
         late_ns = LATENESS_FACTOR * self._late.get(hop.node, 0)
-        patience = 2 * hop.hop_ns + max(ACK_MARGIN_NS * self._router.pace, late_ns) * tries
+        timeout_ns = 2 * hop.hop_ns + max(ACK_MARGIN_NS * self._router.pace, late_ns) * tries
         self._custody.update(
             Custody(
                 packet=packet,
                 sent_to=hop.node,
-                wake_at=now + patience,
+                wake_at=now + timeout_ns,
                 tries=tries,
                 busy_count=custody.busy_count,
                 due_at=due_at,
@@ -448,10 +504,11 @@ class Forwarder:
         return self._neighbours.send(hop.node, with_path(packet, hop.path) if hop.path else packet)
 
     def _hold_for_contact(self, custody: Custody, contact: Instant, now: Instant) -> list[Effect]:
-        """Hold it until a contact begins.
+        """Hold a packet until its next contact begins at time `contact`.
 
-        If links are dead for it, they may be up again long before. It is then routed anew earlier,
-        after a wait that doubles with each time that it returns here.
+        If the packet carries dead-link marks, those links may recover long before the contact. The
+        marks are then cleared and the packet is rerouted earlier, after a delay that doubles with
+        each of its visits to this node.
         """
         packet = custody.packet
         visits = sum(hop.node == self._me for hop in packet.hops)
@@ -477,7 +534,9 @@ class Forwarder:
         return []
 
     def _avoid(self, custody: Custody, node: NodeId, now: Instant) -> list[Effect]:
-        """This neighbour does not accept it: mark the link as dead on the packet, and reroute."""
+        """Mark the link to `node` as dead for a packet that it did not accept, and reroute the
+        packet.
+        """
         dead: DeadLinks = (*custody.packet.dead, (self._me, node))[-DEAD_LINKS_MAX:]
         packet = msgspec.structs.replace(custody.packet, dead=dead)
         return self._route(Custody(packet, None, now), now)
@@ -489,7 +548,10 @@ class Forwarder:
         return self._batcher.unpack(packet)
 
     def _give_up(self, packet: Packet, code: str, now: Instant) -> list[Effect]:
-        """End custody and report the reason to the source."""
+        """Report an undeliverable packet to its source, with the error `code`.
+
+        The loss of a loss report is only noted locally, so that reports cannot cascade.
+        """
         if packet.source == self._me:
             lost = PayloadLost(packet.id, packet.port, packet.destination, code, self._me)
             return self._batcher.on_lost(lost)

@@ -1,4 +1,4 @@
-"""The handshake of a link: checks a hello, says bye, and remembers which nodes refused us."""
+"""Helpers for the link handshake: validating `Hello`, sending `Bye`, and recording refusals."""
 
 from __future__ import annotations
 
@@ -15,13 +15,21 @@ from protocols.link import VERSION, Bye, Hello
 from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
 
 REFUSALS_MAX = 64
+"""Maximum number of nodes whose latest refusal of a link is remembered."""
+
 REFUSED = "refused-there"
-"""The code of a link that the other end has refused."""
+"""Error code for a link that the other end has refused with a `Bye` message."""
 FUNCTION_MISMATCH = "function-mismatch"
+"""Error code for a neighbour that uses a different user-supplied link policy or routing rule."""
 
 
 def check_hello(hello: Hello, node: NodeId) -> None:
-    """Raises ProtocolError for a hello of another version, or of another node than its link's."""
+    """Check the protocol version and node id in a hello received on the link to `node`.
+
+    Raises:
+        ProtocolError: "version-mismatch" if the link protocol versions differ, or "id-mismatch" if
+            the hello names a different node.
+    """
     if hello.version != VERSION:
         raise ProtocolError(
             "version-mismatch",
@@ -33,7 +41,16 @@ def check_hello(hello: Hello, node: NodeId) -> None:
 
 
 def check_functions(hello: Hello, policy_code: str) -> None:
-    """Raises ProtocolError where two nodes under a sky differ in the functions of their users."""
+    """Check that a neighbour uses the same user-supplied link policy and routing rule as this node.
+
+    The check is skipped if either node has no constellation.
+
+    Args:
+        policy_code: This node's policy string, which includes the digests of those functions.
+
+    Raises:
+        ProtocolError: "function-mismatch" if either function differs.
+    """
     ours = function_digests(policy_code)
     theirs = function_digests(hello.policy)
     for key, what in (("links", "link policy"), ("routing", "routing rule")):
@@ -47,14 +64,17 @@ def check_functions(hello: Hello, policy_code: str) -> None:
 
 
 def bye_effects(link: LinkId, features: tuple[str, ...], error: ProtocolError) -> list[Effect]:
-    """Tell the other end why its link is closed, if it knows that message."""
+    """Return the effect that sends a `Bye` telling the peer why its link is being closed.
+
+    The list is empty if the peer's `features` do not include support for `Bye`.
+    """
     if "bye" not in features:
         return []
     return [SendFrame(link, LINK.encode(Bye(error.code, error.message[:TEXT_MAX])))]
 
 
 class LinkRefusal(NamedTuple):
-    """Why a node refuses links with this one, as its bye reports."""
+    """The reason that another node gave in its `Bye` for refusing a link with this node."""
 
     node: NodeId
     code: str
@@ -63,13 +83,13 @@ class LinkRefusal(NamedTuple):
 
 
 class LinkRefusals:
-    """The last refusal of each node, until a handshake with it succeeds."""
+    """The latest link refusal from each node, kept until a handshake with that node succeeds."""
 
     def __init__(self) -> None:
         self._refusals: dict[NodeId, LinkRefusal] = {}
 
     def view(self) -> tuple[LinkRefusal, ...]:
-        """In the order in which they came."""
+        """Return the recorded refusals, oldest first."""
         return tuple(self._refusals.values())
 
     def record(self, node: NodeId, bye: Bye, now: Instant) -> None:
@@ -83,9 +103,9 @@ class LinkRefusals:
 
 
 def full_queue_ns(contact: Contact | None) -> Duration:
-    """How long full queues in both directions take to empty at the rate of a contact.
+    """Return the time to drain a full send window in each direction at a contact's data rate.
 
-    0 for a link that no plan predicts: its rate is unknown.
+    The result is 0 if `contact` is None, because the rate of an unplanned link is unknown.
     """
     if contact is None:
         return 0

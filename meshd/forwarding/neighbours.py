@@ -1,8 +1,9 @@
-"""Neighbours: which links there are, by the contact plan, and the handshake on each.
+"""Link management: opening and closing links by the contact plan, and the handshake on each.
 
-A link begins with a hello from each end and is ready when the other end has answered ours: then
-`LinkReady` goes to the other machines, and `LinkLost` when it ends. After each event that can
-change which links are needed, `_review` compares them with those that exist.
+Each end of a new link sends a `Hello`, and the link is ready once the peer has answered ours. The
+node's other state machines then receive `LinkReady`, and `LinkLost` when the link ends. After every
+event that can change which links are needed, `_review` reconciles the required links with the
+existing ones.
 """
 
 from __future__ import annotations
@@ -68,41 +69,53 @@ from protocols.record import Presence
 from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
 
 HANDSHAKE_NS = 10 * SECOND
-"""A link whose handshake is not complete by then is closed."""
+"""Time allowed for a link's handshake. A link that is not ready by then is closed."""
 
 EDGE_NS = 2 * SECOND
-"""The clocks of two ends may differ by this much: a link that ends so close to the edge of its
-contact has ended as expected."""
+"""Tolerated clock skew between the two ends of a link at the start and end of a contact.
+
+A link that goes down within this time of the contact's end is not treated as a failure.
+"""
 
 STANDING_MAX = 64
+"""Maximum number of nodes to which this node requests standing (unplanned) links."""
 
 DUPLICATE = "duplicate-key"
+"""Error code for two running daemons that use the same node key."""
 
 
 @dataclass(frozen=True, slots=True)
 class Neighbour:
-    """One link. It is ready once the other end has answered our hello."""
+    """The state of one link to a neighbouring node. It is `ready` once the handshake is
+    complete.
+    """
 
     link: LinkId
     node: NodeId
     dialled: bool
+    """Whether this node opened the link, as opposed to accepting it."""
     opened_at: Instant
     standing: bool = False
+    """Whether the link stays open regardless of the contact plan."""
     ready: bool = False
     delay_ns: Duration = 0
+    """One-way delay, measured by the handshake and, on standing links, updated by heartbeats."""
     ahead_ns: Duration = 0
-    """How far our clock was ahead of its clock at the handshake, roughly."""
+    """Estimate of how far this node's clock was ahead of the peer's during the handshake."""
     features: tuple[str, ...] = ()
-    """The optional features in its hello."""
+    """The optional protocol features that the peer advertised in its hello."""
     instance: Instance | None = None
+    """The identity of the peer's daemon process, or None if the peer has not sent it."""
     dialled_back: bool = False
-    """We dialled only because it had a standing link to us before."""
+    """Whether this node dialled only because the peer previously had a standing link to it."""
 
 
 class Neighbours:
-    """Opens and closes links by the plan, and passes on messages of links that are ready.
+    """State machine that opens and closes links according to the contact plan.
 
-    A link that is silent for two heartbeats is closed; with `beat_ns` = 0 silence is not watched.
+    It performs the handshake on each link, and turns frames received on ready links into
+    `MessageReceived` events. A link that is silent for two heartbeat intervals (`beat_ns`) is
+    closed. An interval of 0 disables this failure detection.
     """
 
     def __init__(
@@ -123,9 +136,14 @@ class Neighbours:
         self._trust = trust
         self._detector = FailureDetector(beat_ns, router.local_health)
         self._plan_ids = ("", "")
-        """Digest of the sky and code of the policy behind our plan, for the hello."""
+        """The constellation digest and policy string of this node's plan, as sent in its hello."""
         self._ids_by_rules: tuple[tuple[str, str], ...] = ()
-        """The same under each set of rules: gossip settles which counts, so none is a mismatch."""
+        """The (constellation digest, policy string) pair under each known set of constellation
+        rules.
+
+        A peer that presents any of these is not a mismatch, because gossip will settle which set of
+        rules applies.
+        """
         self._links: dict[LinkId, Neighbour] = {}
         self._ready: dict[NodeId, LinkId] = {}
         self._opening: dict[NodeId, Instant] = {}
@@ -135,9 +153,9 @@ class Neighbours:
         self._wanted = StandingLinks()
         self._callers = Callers(router.pace)
         self._required: dict[NodeId, tuple[str, ...]] = {}
-        """All nodes that need a link now, with the addresses to dial."""
+        """The nodes to which a link is currently needed, with the addresses to dial."""
         self._open_sites: frozenset[int] = frozenset()
-        """The sites at the other end of our present contacts."""
+        """Indices of the sites with which this node currently has a planned contact."""
         self._next_change: Instant | None = None
         self._moved = True
         self._deadline: Instant | None = None
@@ -145,10 +163,13 @@ class Neighbours:
     # --- queries ----------------------------------------------------------------------------------
 
     def ready_link(self, node: NodeId) -> LinkId | None:
+        """Return the link in use to a neighbour, or None if no link to it is ready."""
         return self._ready.get(node)
 
     def send(self, node: NodeId, message: LinkMessage) -> list[Effect]:
-        """The effect that sends a message to a neighbour; none if it has no ready link."""
+        """Return the effect that sends a message to a neighbour, or [] if no link to it
+        is ready.
+        """
         link = self._ready.get(node)
         if link is None:
             return []
@@ -156,18 +177,19 @@ class Neighbours:
         return [SendFrame(link, protocols.LINK.encode(message), priority)]
 
     def wants_standing_link(self, node: NodeId) -> bool:
-        """Whether a link that no plan predicts is wanted to this node."""
+        """Return whether a standing link (one outside the contact plan) to `node` is requested."""
         return node in self._wanted
 
     def view(self) -> tuple[Neighbour, ...]:
+        """Return all links, including those still in their handshake, sorted by link id."""
         return tuple(self._links[link] for link in sorted(self._links))
 
     def measured_delay_ns(self, link: LinkId) -> Duration | None:
-        """One way, by the latest answers to heartbeats; None before the first."""
+        """Return a link's one-way delay from recent heartbeat replies, or None before the first."""
         return self._detector.delay_ns(link)
 
     def standing_links(self) -> dict[NodeId, tuple[str, ...]]:
-        """The nodes to which links outside the plan are wanted, with their addresses."""
+        """Return the nodes to which standing links are requested, with the addresses of each."""
         return self._wanted.view()
 
     # --- events -----------------------------------------------------------------------------------
@@ -192,7 +214,7 @@ class Neighbours:
             case LinkDown(link=link, code=code):
                 return self._on_link_down(link, code, now) + self._review(now)
             case LinkFailed(node=node) if node in self._callers and node not in self._required:
-                return []  # a caller may be behind a firewall: that says nothing against it
+                return []  # the caller may be behind a firewall, so this is no sign of failure
             case LinkFailed(node=node, code=code):
                 return self._on_dial_failed(node, code, event.message, now) + self._review(now)
             case StandingLinkRequested():
@@ -215,7 +237,11 @@ class Neighbours:
         return self._review(now)
 
     def _concerns(self, event: StatementAccepted) -> bool:
-        """Whether it is the presence of a node that has a link to us, or needs one now."""
+        """Return whether a gossiped statement can affect this node's links.
+
+        That is true of the presence of this node itself, of a caller, and of any node that has or
+        currently needs a link to this node.
+        """
         node = event.author
         if not isinstance(event.body, Presence):
             return False
@@ -223,7 +249,10 @@ class Neighbours:
         return linked or node in self._callers or self._router.site(node) in self._open_sites
 
     def next_deadline(self) -> Instant | None:
-        """Computed anew only after an event that can move it: most frames cannot."""
+        """Return the time of the next link timer or heartbeat, or None if there is none.
+
+        The earliest link timer is cached, because most received frames cannot change it.
+        """
         if self._moved:
             self._deadline = self._earliest_deadline()
             self._moved = False
@@ -285,7 +314,7 @@ class Neighbours:
     def _on_frame(self, link: LinkId, frame: bytes, now: Instant) -> list[Effect]:
         neighbour = self._links.get(link)
         if neighbour is None:
-            return []  # a late frame of a link already closed
+            return []  # the link was closed before this frame arrived
         try:
             message = protocols.LINK.decode(frame)
         except ProtocolError as error:
@@ -312,7 +341,11 @@ class Neighbours:
     def _on_unreadable(
         self, neighbour: Neighbour, error: ProtocolError, now: Instant
     ) -> list[Effect]:
-        """Another release may have sent it, so the link stays, unless its handshake has failed."""
+        """Handle a frame that cannot be decoded.
+
+        It may come from a different release, so normally the error is noted and the link stays up.
+        The link is closed if the error is a `BrokenProtocol` or prevents the handshake.
+        """
         spoils_handshake = not neighbour.ready and error.code != "unknown-message"
         if isinstance(error, BrokenProtocol) or spoils_handshake or self._revision < 2:
             return self._refuse_link(neighbour, error, now)
@@ -404,15 +437,25 @@ class Neighbours:
         return [Note(DUPLICATE, {"node": self._me, "via": neighbour.node})] if reported else []
 
     def _on_second_link(self, second: Neighbour, now: Instant) -> list[Effect]:
-        """Both ends have dialled; or the node has restarted, unless its first link answers."""
+        """Handle a second ready link to a node that already has one.
+
+        If both links lead to the same process, both ends have dialled, and a link that was only a
+        dial-back is closed. If they lead to different processes, a heartbeat on the first link
+        shows whether the node has restarted (no reply) or its key is in use twice.
+        """
         first = self._links[self._ready[second.node]]
         if _are_two_daemons(first, second):
             return [SendFrame(first.link, protocols.LINK.encode(Heartbeat(now)))]
-        spare = next((each for each in (second, first) if each.dialled_back), None)
-        return self._close(spare.link, "disconnected", now) if spare else []
+        redundant = next((each for each in (second, first) if each.dialled_back), None)
+        return self._close(redundant.link, "disconnected", now) if redundant else []
 
     def _refuse_duplicates(self, first: Neighbour, alive_at: Instant, now: Instant) -> list[Effect]:
-        """Close later links of other daemons with the key of one that was alive after they came."""
+        """Close newer links from other daemons that use the same key as the peer of link `first`.
+
+        Args:
+            alive_at: A time at which the peer of `first` is known to have been alive. A link that
+                another process opened by then comes from a copy of the key, not from a restart.
+        """
         effects: list[Effect] = []
         for other in [each for each in self._links.values() if _are_two_daemons(first, each)]:
             if self._instance and first.link < other.link and other.opened_at <= alive_at:
@@ -437,15 +480,15 @@ class Neighbours:
         self._detector.end(link)
         if gone.dialled or gone.node in self._wanted:
             copied = any(r.node == gone.node and r.code == DUPLICATE for r in self.refusals.view())
-            barred = copied or bool(self._trust.distrust_reason(gone.node))
-            self._backoff.failed(gone.node, now, barred=barred)
+            excluded = copied or bool(self._trust.distrust_reason(gone.node))
+            self._backoff.failed(gone.node, now, excluded=excluded)
         if self._ready.get(gone.node) != link:
             return []
         del self._ready[gone.node]
-        spare = next((n for n in self.view() if n.node == gone.node and n.ready), None)
-        if spare is not None:
-            self._ready[gone.node] = spare.link
-            return [LinkReady(spare.link, spare.node, not spare.standing, spare.delay_ns)]
+        standby = next((n for n in self.view() if n.node == gone.node and n.ready), None)
+        if standby is not None:
+            self._ready[gone.node] = standby.link
+            return [LinkReady(standby.link, standby.node, not standby.standing, standby.delay_ns)]
         end = self._router.contact_end(gone.node, now)
         expected = gone.standing is False and (end is None or end - now <= EDGE_NS)
         return [LinkLost(link, gone.node, expected, code)]
@@ -453,13 +496,13 @@ class Neighbours:
     def _on_dial_failed(self, node: NodeId, code: str, message: str, now: Instant) -> list[Effect]:
         timeout_ns = dial_timeout_ns(self._router.pace) + self._light_allowance_ns(node, now)
         until = self._opening.pop(node, now + timeout_ns)
-        # A dial that got no answer has waited already: its back-off counts from its start.
+        # Measure the backoff from the start of the dial: one that timed out has already waited.
         self._backoff.failed(
-            node, until - timeout_ns, barred=bool(self._trust.distrust_reason(node))
+            node, until - timeout_ns, excluded=bool(self._trust.distrust_reason(node))
         )
         note = Note("link-failed", {"node": node, "code": code, "message": message})
         if node in self._ready:
-            return [note]  # the other end has dialled meanwhile
+            return [note]  # the peer's own dial has succeeded in the meantime
         return [note, LinkLost(None, node, False, code)]
 
     def _on_request(self, event: StandingLinkRequested, now: Instant) -> list[Effect]:
@@ -470,7 +513,7 @@ class Neighbours:
             if len(wanted) >= STANDING_MAX and node not in wanted:
                 return [Note("standing-full", {"node": node, "max": STANDING_MAX})]
             if self._instance and event.address not in wanted.view().get(node, ()):
-                self._opening.pop(node, None)  # a new address does not wait for the dial of another
+                self._opening.pop(node, None)  # try a new address without awaiting a pending dial
             kept = wanted.want(node, event.address, keep=event.keep, linked=node in self._ready)
             return [*kept, *self._review(now)]
         effects = wanted.forget(node, event.address)
@@ -479,16 +522,16 @@ class Neighbours:
         effects += self._close_links(node, "disconnected", now, planned=False)
         effects += [] if event.address else self._callers.forget(node)
         self._backoff.forget(node)
-        return [*effects, *self._review(now)]  # inside a contact it is dialled anew
+        return [*effects, *self._review(now)]  # redials the node if a contact is in progress
 
     def _close_links(
         self, node: NodeId, code: str, now: Instant, *, planned: bool = True
     ) -> list[Effect]:
-        """Close the links to a node; unless `planned`, only those outside the plan."""
+        """Close the links to a node: all of them if `planned` is true, else only standing links."""
         effects: list[Effect] = []
         for neighbour in self.view():
             if neighbour.node == node and (planned or neighbour.standing):
-                if planned:  # it has no valid certificate
+                if planned:  # planned links are closed only when the certificate is invalid
                     why = ProtocolError(code, f"{node} is no neighbour here any more")
                     effects += bye_effects(neighbour.link, neighbour.features, why)
                 effects += self._close(neighbour.link, code, now)
@@ -497,7 +540,9 @@ class Neighbours:
     # --- the plan ---------------------------------------------------------------------------------
 
     def _review(self, now: Instant) -> list[Effect]:
-        """Close links that are no longer required, and dial those that are missing."""
+        """Close links that have timed out or are no longer required, and dial those that are
+        missing.
+        """
         effects = self._close_late(now)
         required = self._required = self._required_links(now)
         linked = {neighbour.node for neighbour in self._links.values()}
@@ -532,8 +577,10 @@ class Neighbours:
         return effects
 
     def _is_covered(self, link: Neighbour, now: Instant) -> bool:
-        """Whether a contact covers a link, or soon does: the dialler's clock may be ahead of
-        ours.
+        """Return whether a link falls within a planned contact and should stay open.
+
+        A link opened up to `EDGE_NS` before its contact also counts, because the dialling node's
+        clock may be ahead of ours.
         """
         early = link.opened_at + EDGE_NS > now and not self._planned(link.node, link.opened_at)
         return self._planned(link.node, now) or (early and self._planned(link.node, now + EDGE_NS))
@@ -559,7 +606,9 @@ class Neighbours:
         return required
 
     def _we_dial(self, node: NodeId) -> bool:
-        """Whether this end dials: always for a standing link that it wants, else by `DialRoles`."""
+        """Return whether this node dials `node`: always for its own standing links, else
+        by role.
+        """
         return node in self._wanted or self._roles.we_dial(node)
 
     def _planned(self, node: NodeId, now: Instant) -> bool:
@@ -567,7 +616,7 @@ class Neighbours:
 
 
 def _are_two_daemons(one: Neighbour, other: Neighbour) -> bool:
-    """Whether two links lead to different runs of one node."""
+    """Return whether two links lead to the same node id but to different daemon processes."""
     if one.node != other.node or one.instance is None or other.instance is None:
         return False
     return one.instance.id != other.instance.id

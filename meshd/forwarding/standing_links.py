@@ -1,4 +1,4 @@
-"""Links that no plan predicts: wanted by a user, or by `Bootstrap` on the way into a mesh."""
+"""The requested standing links: links outside the contact plan, made by a user or `Bootstrap`."""
 
 from __future__ import annotations
 
@@ -8,17 +8,22 @@ from meshd.core import Effect, Persist
 from protocols.types import NodeId
 
 STANDING_ROW = "standing/"
+"""Key prefix of the stored rows that hold the addresses of each persistent standing link."""
+
 ADDRESSES_MAX = 4
-"""Addresses of one node; beyond it the one that worked longest ago is dropped."""
+"""Maximum number of addresses kept per node. The least recently successful one is dropped."""
 
 
 class StandingLinks:
-    """The nodes and the addresses of each: the address that worked last is tried first."""
+    """The nodes to which standing links are requested, with the addresses to dial.
+
+    For each node, the address that worked most recently is tried first.
+    """
 
     def __init__(self) -> None:
         self._addresses: dict[NodeId, tuple[str, ...]] = {}
         self._persistent: dict[NodeId, None] = {}
-        """Nodes that stay wanted after a restart."""
+        """Nodes whose standing link is stored on disk and reopened after a restart."""
 
     def __contains__(self, node: object) -> bool:
         return node in self._addresses
@@ -30,11 +35,11 @@ class StandingLinks:
         return len(self._addresses)
 
     def view(self) -> dict[NodeId, tuple[str, ...]]:
-        """Every node with its addresses, the best first."""
+        """Return each node's addresses in the order in which they are tried."""
         return dict(self._addresses)
 
     def restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
-        """Want the links that were wanted before a restart."""
+        """Load the persistent standing links from the rows stored before a restart."""
         for key, value in rows:
             if key.startswith(STANDING_ROW):
                 node = NodeId(key[len(STANDING_ROW) :])
@@ -42,21 +47,30 @@ class StandingLinks:
                 self._persistent[node] = None
 
     def want(self, node: NodeId, address: str, *, keep: bool, linked: bool) -> list[Effect]:
-        """Want a link. While one is up, a new address is unproven and goes to the end."""
+        """Request a standing link to a node at an address.
+
+        Args:
+            keep: Persist the request across restarts.
+            linked: A link to the node is already up. The address is then tried last instead of
+                first, so that an untested address does not displace a working one.
+        """
         if keep:
             self._persistent[node] = None
         others = tuple(at for at in self._addresses.get(node, ()) if at != address)
         return self._put(node, (*others, address) if linked else (address, *others))
 
     def reached(self, node: NodeId, address: str) -> list[Effect]:
-        """The node answered at this address: try it first from now on."""
+        """Move the address at which a node has just answered to the front of its list."""
         known = self._addresses.get(node, ())
         if not address or not known or known[0] == address:
             return []
         return self._put(node, (address, *(at for at in known if at != address)))
 
     def forget(self, node: NodeId, address: str = "") -> list[Effect]:
-        """Want no link any more; with an address, none at that one."""
+        """Cancel the standing link to a node or, if `address` is given, remove only that address.
+
+        Removing the last address cancels the link too.
+        """
         left = tuple(at for at in self._addresses.get(node, ()) if address not in ("", at))
         if left:
             return self._put(node, left)

@@ -1,6 +1,7 @@
-"""Signed statements, spread to all nodes. Read `gossip.py` first.
+"""The gossip protocol, which spreads signed statements to all nodes. Read `gossip.py` first.
 
-`Gossip` verifies, keeps and spreads the newest statement of each author and kind. New ones are
-pushed or announced to each neighbour (`peer.py`) and pulled by `want_list.py`; `anti_entropy.py`
-finds by digests what two neighbours do not both hold. `table.py` holds the statements.
+`Gossip` verifies, stores (`table.py`) and spreads the newest statement of each author and kind. New
+statements are pushed or announced to each neighbour (`peer.py`), and announced ones are pulled
+(`want_list.py`). `anti_entropy.py` compares digests with neighbours to repair any remaining
+differences.
 """

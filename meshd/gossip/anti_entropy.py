@@ -1,7 +1,8 @@
-"""Anti-entropy: two neighbours find the statements that they do not both hold.
+"""Anti-entropy: range-based set reconciliation of the statements held by two neighbours.
 
-They exchange digests, sums over ranges of tags. Where sums differ over many statements the range is
-split, over few it is listed, and each end then asks for what it lacks.
+Each statement has a tag, a hash of its author and kind. Neighbours exchange digests, which are
+checksums over ranges of tags. If the checksums of a range differ, a large range is split and
+compared again, while a small one is listed in full. Each end then requests what it lacks.
 """
 
 from __future__ import annotations
@@ -20,17 +21,23 @@ from protocols.tag import TAG_BITS
 from protocols.types import Instant, NodeId
 
 LISTING_MAX = 64
-"""A range with at most this many statements is listed; a larger one is split."""
+"""Largest number of statements in a mismatched range that is listed rather than split further."""
 
 SPLIT_BITS = 4
+"""Number of bits by which the tag prefix of a mismatched range grows when the range is split."""
+
 PARTS = 1 << SPLIT_BITS
+"""Number of subranges into which a mismatched range of tags is split."""
+
 EVERYTHING = ((0, 0),)
-"""All tags, as one span."""
+"""The list of (first tag, prefix length) ranges that covers all tags with a single range."""
 
 
 class AntiEntropy:
-    """Compares with neighbours: a node that lacks much takes it from one neighbour at a time, and
-    then differs little from the next.
+    """Reconciles this node's statements with those of its neighbours by comparing digests.
+
+    A node that is far behind catches up from one neighbour at a time. Comparisons with the other
+    neighbours are deferred until then, when few differences remain.
     """
 
     def __init__(self, me: NodeId, table: StatementTable, wants: WantList, revision: int) -> None:
@@ -39,12 +46,15 @@ class AntiEntropy:
         self._table = table
         self._wants = wants
         self._source: tuple[NodeId, Instant] | None = None
-        """The neighbour that sends what we lack, and how long to wait for it."""
+        """The neighbour from which this node is catching up, and the deadline for its response."""
         self._later: dict[NodeId, GossipPeer] = {}
-        """Neighbours to compare with afterwards."""
+        """Neighbours whose comparison is deferred until the current catch-up has ended."""
 
     def open(self, node: NodeId, peer: GossipPeer) -> list[Effect]:
-        """A link is ready: send a digest, as the other end does."""
+        """Send the initial digest on a new link, or defer it if a catch-up is in progress.
+
+        Both ends of the link do this.
+        """
         if self._source is not None:
             self._later[node] = peer
             return []
@@ -60,7 +70,7 @@ class AntiEntropy:
         return self._source[1] if self._source else None
 
     def resume(self, now: Instant) -> list[Effect]:
-        """Compare with the next neighbours once the first has sent what we lacked, or fails to."""
+        """Start the deferred comparisons once the current catch-up has finished or failed."""
         if self._source is not None and self._source[1] <= now:
             node, _ = self._source
             self._source = (node, now + RESPONSE_NS) if self._wants else None
@@ -73,7 +83,11 @@ class AntiEntropy:
     def digest(
         self, peer: GossipPeer, spans: Sequence[tuple[int, int]] = EVERYTHING
     ) -> list[Effect]:
-        """Digests of spans, each as (first tag, bits)."""
+        """Return the effects that send a neighbour this node's checksums for some ranges of tags.
+
+        Args:
+            spans: The ranges, each as (first tag, prefix length in bits). All tags by default.
+        """
         ours = self._table.roster.digest
         roster = ours if peer.roster in (None, ours) else ""
         index = self._table.index(whole=not roster)
@@ -82,16 +96,19 @@ class AntiEntropy:
         return [_frame(peer, Digest(sums[i : i + DIGEST_SPANS_MAX], roster)) for i in slices]
 
     def answer(self, node: NodeId, peer: GossipPeer, digest: Digest, now: Instant) -> list[Effect]:
-        """Where the sums of a neighbour differ from ours, list our statements, or sum smaller
-        parts.
+        """Compare a neighbour's digest with the local table, and respond to each range that
+        differs.
+
+        A small range is answered with a listing of our statements, and a large one with the
+        checksums of its subranges.
         """
         opened_with = peer.opened_with
         peer.opened_with = None
         peer.roster = digest.roster
         if digest.roster not in ("", self._table.roster.digest):
-            return self.digest(peer)  # rosters differ: the next digests cover all statements
+            return self.digest(peer)  # the rosters differ, so compare all statements instead
         if peer.busy and opened_with is None:
-            return []  # a difference is expected while statements wait for it
+            return []  # digests are bound to differ while statements are queued for this peer
         index = self._table.index(whole=not digest.roster)
         pairs = [(index.span(theirs.low, theirs.bits), theirs) for theirs in digest.spans]
         effects: list[Effect] = []
@@ -110,7 +127,9 @@ class AntiEntropy:
         return [*effects, *self.digest(peer, parts)]
 
     def missing_there(self, listing: Listing) -> list[int]:
-        """Tags in the range of a listing of which we hold a newer statement than the neighbour."""
+        """Return the tags in a listing's range that its sender lacks or holds in an older
+        version.
+        """
         if listing.roster not in ("", self._table.roster.digest):
             return []
         theirs = {item.tag: item.sequence for item in listing.held}
@@ -120,16 +139,22 @@ class AntiEntropy:
     def _leaves_it_to(
         self, node: NodeId, opened_with: int | None, ours: Span, theirs: Span
     ) -> bool:
-        """Whether the other end answers: both have sent a digest of everything, and the end whose
-        digest had less answers. By now each has the other's own statements too, and by that count
-        both could leave it to the other.
+        """Return whether to leave it to the neighbour to respond to the initial digests of a link.
+
+        Both ends send a digest when a link opens, and only the end whose digest counted fewer
+        statements responds. Node ids break ties. The comparison uses the count that we sent
+        (`opened_with`), because each end has since received the other's own statements, and by the
+        current counts both might stay silent.
         """
         if opened_with is None or theirs.bits:
             return False
         return (theirs.count, node) < (opened_with if self._revision else ours.count, self._me)
 
     def _may_receive_from(self, node: NodeId, peer: GossipPeer, now: Instant) -> bool:
-        """Whether to take what we lack from this neighbour now; otherwise it is compared later."""
+        """Make this neighbour the catch-up source and return True, unless another one already is.
+
+        In that case, defer the comparison with this neighbour and return False.
+        """
         if self._source is not None and self._source[0] != node:
             self._later[node] = peer
             return False
@@ -137,7 +162,9 @@ class AntiEntropy:
         return True
 
     def _listings(self, peer: GossipPeer, span: Span, roster: str) -> list[Effect]:
-        """The statements that we hold in a span, as listings that each fit a frame."""
+        """Return the effects that list our statements in a range of tags, split to fit
+        into frames.
+        """
         tags = self._table.index(whole=not roster).between(span.low, span.high)
         entries = [entry for tag in tags if (entry := self._table.get(tag))]
         held = [Listed(entry.tag, entry.statement.sequence, entry.mark) for entry in entries]

@@ -1,7 +1,7 @@
-"""Gossip: the newest signed statement of every author and kind, spread to all nodes.
+"""The gossip state machine, which spreads each author's newest signed statements to all nodes.
 
-`_accept` decides whether a received statement is believed, `_store` which neighbours get it.
-`_publish` signs the statements of this node.
+One statement is kept per author and kind. `_accept` validates a received statement, `_store` queues
+it for the neighbours that need it, and `_publish` signs this node's own statements.
 """
 
 from __future__ import annotations
@@ -70,21 +70,39 @@ from protocols.tag import tag_of
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 ANTI_ENTROPY_NS = 10 * SECOND
+"""Interval at which a node sends an anti-entropy digest to one randomly chosen neighbour."""
+
 FUTURE_MAX_NS = 60 * SECOND
+"""Tolerated clock skew: a statement issued further than this in the future is rejected."""
+
 DUPLICATE_REPORT_NS = 60 * SECOND
+"""Minimum interval between warnings that another daemon is signing with this node's key."""
+
 TABLE_MAX = 65_536
+"""Maximum number of statements in the gossip table, not counting the preloaded roster."""
+
 BEACON_HOPS = 8
-"""Beacons are for nodes that may send work: this many hops reach some 144 nodes of a grid."""
+"""Hop limit of beacons (load reports), which matter only to nodes near enough to send work.
+
+Eight hops reach about 144 nodes in a grid.
+"""
 
 OWN_SEQUENCE_MAX = 1 << 39
-"""No run of this node has counted so far, and counting on could reach the wire's limit."""
+"""Highest sequence number that this node adopts from a received statement under its own key.
+
+No genuine run of the node has counted this far, and continuing from a higher number could reach the
+limit of the wire format.
+"""
 
 SEQUENCE_BLOCK = 1_000
+"""Number of statement sequence numbers that are reserved on disk with one write."""
+
 SEQUENCE_ROW = "sequence"
+"""Key of the stored row that holds the highest reserved statement sequence number."""
 
 
 class GossipTables(NamedTuple):
-    """What gossip works on. The tables are its own: they change with the next event."""
+    """Live references to the internal state of gossip. The contents change with the next event."""
 
     statements: StatementTable
     peers: Mapping[NodeId, GossipPeer]
@@ -94,9 +112,10 @@ class GossipTables(NamedTuple):
 
 
 class Gossip:
-    """Signs the statements of this node, verifies those of others, and spreads both.
+    """State machine that signs this node's statements, verifies those of others, and spreads both.
 
-    Our own are sent to every neighbour; those of others are announced, and sent to those that ask.
+    Our own statements and all beacons are pushed to neighbours in full. Other statements are only
+    announced, and are sent to the neighbours that request them (lazy push).
     """
 
     def __init__(
@@ -120,7 +139,10 @@ class Gossip:
         self._pending = PendingStatements()
         self._saved = SavedStatements(me)
         self._rows: list[Effect] = []
-        """Rows of the present event, put behind its other effects: none of these waits for them."""
+        """Writes and notes produced while handling the current event.
+
+        They are emitted after the event's other effects, so that those do not wait for the disk.
+        """
         self._table = StatementTable()
         self._peers: dict[NodeId, GossipPeer] = {}
         self._wants = WantList()
@@ -129,19 +151,24 @@ class Gossip:
         self._sequence = self._reserved = self._first_sequence = 0
         self._duplicate_after: Instant = 0
         self._overtaken: set[int] = set()
-        """Tags of own statements of which a newer one has come in this run."""
+        """Tags of our own statements that a received statement has superseded since startup."""
         self._compare_at: Instant | None = None
 
     def view(self) -> tuple[Statement, ...]:
+        """Return all known statements, including the roster's, sorted by author and kind."""
         return tuple(entry.statement for entry in self._table.all())
 
     def presence(self, author: NodeId) -> tuple[Record, ...]:
-        """The signed presence of an author, if there is one: an entry for a roster."""
+        """Return a node's signed presence record as a 1-tuple for building a roster, or () if
+        unknown.
+        """
         entry = self._table.get(tag_of(author, KINDS[Presence]))
         return () if entry is None else (entry.record,)
 
     def sequence(self, tag: int) -> int:
-        """The sequence of the statement with this tag; 0 for none."""
+        """Return the sequence number of the stored statement with this tag, or 0 if there
+        is none.
+        """
         return self._table.sequence(tag)
 
     def tables(self) -> GossipTables:
@@ -222,7 +249,7 @@ class Gossip:
             self._compare_at = now + ANTI_ENTROPY_NS
             if not self._revision:
                 self._forget_expired(now)
-            effects += self._renew(now)  # first: after a day of sleep our own have expired
+            effects += self._renew(now)  # before expiry: a long suspend can outlast our own TTLs
             self._forget_expired(now)
             idle = [node for node, peer in sorted(self._peers.items()) if not peer.busy]
             if idle:
@@ -238,7 +265,10 @@ class Gossip:
     # --- our own statements -----------------------------------------------------------------------
 
     def _reserve(self) -> list[Effect]:
-        """Reserve sequences on disk well before they are used: none is ever used twice."""
+        """Reserve another block of sequence numbers on disk once half of the current block is used.
+
+        Reserving well ahead ensures that no number is reused after a crash.
+        """
         if self._sequence + SEQUENCE_BLOCK // 2 < self._reserved:
             return []
         self._reserved = self._sequence + SEQUENCE_BLOCK
@@ -253,7 +283,7 @@ class Gossip:
             and not event.anew
             and (roster.holds(self._me, event.body) or self._is_implied(event.body))
         ):
-            return [StatementAccepted(self._me, event.body, now)]  # all nodes know it
+            return [StatementAccepted(self._me, event.body, now)]  # every node already knows it
         return self._sign_and_store(event.body, event.ttl_ns, now)
 
     def _sign_and_store(self, body: Body, ttl_ns: Duration, now: Instant) -> list[Effect]:
@@ -266,15 +296,18 @@ class Gossip:
         return [*self._reserve(), _accepted(statement)]
 
     def _is_implied(self, body: Body) -> bool:
-        """Whether our presence already contains this beacon as the one of an idle node."""
+        """Return whether `body` equals the idle beacon that this node's presence already
+        contains.
+        """
         entry = self._table.get(tag_of(self._me, KINDS[Presence]))
         presence = entry.statement.body if entry else None
         return isinstance(presence, Presence) and presence.idle == body
 
     def _renew(self, now: Instant) -> list[Effect]:
-        """Publish own statements again at half their life, so that they do not expire.
+        """Republish this node's statements that have passed half their time to live.
 
-        Those in the roster do not expire, and the publisher of beacons renews them itself.
+        Statements in the roster are skipped because they never expire, and beacons because their
+        publisher renews them itself.
         """
         half_expired = [
             e for e in self._own_entries() if e.statement.issued_at + e.statement.ttl_ns // 2 <= now
@@ -291,7 +324,11 @@ class Gossip:
         return [entry for tag in self._own_tags if (entry := self._table.get(tag))]
 
     def _load_roster(self, roster: Roster, now: Instant) -> list[Effect]:
-        """Use a roster. Own statements that differ from it get a sequence above those in it."""
+        """Switch to a roster of preloaded statements.
+
+        Where our own statement differs from the roster's, it is republished if necessary with a
+        higher sequence number, so that it takes precedence.
+        """
         self._table.load(roster, self._me)
         for peer in self._peers.values():
             peer.roster = None
@@ -327,7 +364,14 @@ class Gossip:
         return effects
 
     def _read(self, node: NodeId, record: Record, now: Instant, hops: int) -> list[Effect]:
-        """An unreadable body is its author's fault, not the neighbour's. Raises BrokenProtocol."""
+        """Decode a signed record from neighbour `node` and process its statement.
+
+        If the body cannot be decoded but the signature is valid, the error is attributed to the
+        author rather than to the neighbour that relayed it.
+
+        Raises:
+            BrokenProtocol: The record's header or signature is invalid.
+        """
         try:
             entry = decode_entry(record)
         except ProtocolError as error:
@@ -338,12 +382,13 @@ class Gossip:
         return self._accept(node, entry, now, hops)
 
     def _accept(self, node: NodeId, entry: StatementEntry, now: Instant, hops: int) -> list[Effect]:
+        """Store a received statement if it is new, correctly signed, current and trusted."""
         record = entry.record
         statement = entry.statement
         known = self._table.get(entry.tag)
         news = known is None or entry.replaces(known)
         conflict = known is not None and known.rivals(statement.sequence, entry.mark)
-        if news or conflict:  # before any use of it: a forged one must not end a request
+        if news or conflict:  # verify first, so that a forgery cannot cancel a pending request
             verify(record, statement, self._verifier)
         if conflict:
             self._rows.append(Note("equivocation", {"author": statement.author, "via": node}))
@@ -371,10 +416,14 @@ class Gossip:
     def _on_own(
         self, statement: Statement, known: StatementEntry | None, via: NodeId, now: Instant
     ) -> list[Effect]:
-        """Our own statement from before a restart: continue after its sequence, and publish the
-        present one. Without one yet, the machine that publishes it gets the old one.
+        """Handle a received statement under this node's own key that supersedes the one it holds.
 
-        If ours is overtaken again, by one signed during this run, a second daemon has our key.
+        Normally the statement predates a restart. The sequence counter skips past it and the
+        current statement is republished. If there is no current statement yet, the old one is
+        passed to the state machine that publishes its kind.
+
+        If the same kind is superseded twice by statements signed since startup, another daemon is
+        using this node's key, and "duplicate-key" is noted.
         """
         if statement.sequence > OWN_SEQUENCE_MAX:
             return [Note("duplicate-key", {"node": self._me, "via": via})]
@@ -389,7 +438,10 @@ class Gossip:
         return self._reserve() + (self._publish_again(known, now) if known else [restored])
 
     def _on_stored(self, entry: StatementEntry, now: Instant) -> list[Effect]:
-        """Report a stored statement, accept those that waited for its author, and save it."""
+        """Report a newly stored statement to the other state machines, and persist it if needed.
+
+        A presence also releases the statements that were waiting for its author's certificate.
+        """
         if isinstance(entry.statement, CarriedStatement):
             return []
         author = entry.statement.author
@@ -402,7 +454,7 @@ class Gossip:
         return effects
 
     def _revoke(self, node: NodeId) -> list[Effect]:
-        """Forget all statements of a node."""
+        """Discard all received statements of a node that is no longer trusted."""
         self._pacing.change(node, None)
         for entry in self._table.forget_author(node):
             self._rows += self._saved.forget(entry)
@@ -412,7 +464,11 @@ class Gossip:
         return self._sign_and_store(known.statement.body, known.statement.ttl_ns, now)
 
     def _store(self, entry: StatementEntry, now: Instant, holders: Sequence[NodeId] = ()) -> None:
-        """Keep a statement, and announce or send it to all neighbours not known to hold it."""
+        """Put a statement into the table, and queue it to be pushed or announced to each neighbour.
+
+        Args:
+            holders: Neighbours to skip, because they are known to have the statement.
+        """
         author = entry.statement.author
         body = entry.statement.body
         wait_ns = self._pacing.delay_for(author, body)
@@ -429,7 +485,11 @@ class Gossip:
                 peer.queue(entry.tag, now, give=give, wait_ns=wait_ns)
 
     def _may_have(self, node: NodeId, entry: StatementEntry) -> bool:
-        """Release 0.1.0 closes the link that brings it a statement of an unknown kind."""
+        """Return whether it is safe to send a statement to a neighbour.
+
+        Release 0.1.0 closes the link when it receives a statement of an unknown kind, so such
+        statements go only to neighbours that advertise the `CARRY` feature.
+        """
         if not isinstance(entry.statement, CarriedStatement):
             return True
         known = self._table.get(tag_of(node, KINDS[Presence]))
@@ -457,7 +517,9 @@ class Gossip:
     def _on_announced(
         self, node: NodeId, peer: GossipPeer, held: Sequence[Held], now: Instant
     ) -> list[Effect]:
-        """Ask for the announced statements that we lack, each from one neighbour at a time."""
+        """Request the announced statements that this node lacks, each from one neighbour
+        at a time.
+        """
         is_full = len(self._table) >= TABLE_MAX
         for item in held:
             sequence = self._table.sequence(item.tag)
@@ -486,7 +548,11 @@ class Gossip:
 
 
 def _accepted(statement: Statement) -> Effect:
-    """The effect that reports a statement: elements go to the driver, which makes the plans."""
+    """Return the effect that reports an accepted statement to the rest of the node.
+
+    Orbital elements become `ElementsReceived` for the driver, which computes the contact plans.
+    Everything else becomes `StatementAccepted`.
+    """
     body = statement.body
     if isinstance(body, Orbit):
         return ElementsReceived(body, statement.author, statement.issued_at)

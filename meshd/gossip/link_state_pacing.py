@@ -1,7 +1,8 @@
-"""How long link states may wait at each hop: news of a lost path goes on first.
+"""Pacing of link-state gossip: the more urgent a change, the sooner each hop relays it.
 
-A link state that only adds a path to a node that has one already waits longest. That keeps most of
-them out of the frames while a large mesh starts.
+News of a lost link is relayed first. An update that only adds a link to an already connected node
+waits longest, so that most such updates are superseded before they are sent while a large mesh
+starts up.
 """
 
 from __future__ import annotations
@@ -17,15 +18,22 @@ from protocols.types import Duration, NodeId
 
 
 class _Links(NamedTuple):
+    """One node's published link state: its standing links that are up and planned links that are
+    down.
+    """
+
     peers: frozenset[int]
     down: tuple[int, ...]
 
 
 _NO_LINKS = _Links(frozenset(), ())
+"""The link state assumed for a node that has not published one."""
 
 
 class LinkChange(Enum):
-    """What a link state changes for distant nodes."""
+    """The effect of a link-state update on connectivity, which determines how soon it is
+    relayed.
+    """
 
     CLOSED = "a link is gone"
     OPENED = "a node without any link has one"
@@ -33,25 +41,33 @@ class LinkChange(Enum):
 
 
 WAITS_NS = {LinkChange.CLOSED: CLOSED_NS, LinkChange.OPENED: RELAY_NS, LinkChange.ADDED: ADDED_NS}
+"""Time that each kind of link-state change may wait at a hop before it is relayed."""
 
 
 class LinkStatePacing:
-    """The published links of every node, by tag, and how many nodes have a link to each."""
+    """Classifies link-state updates by urgency.
+
+    To do so it tracks the links that each node has published, and how many nodes report a link to
+    each node.
+    """
 
     def __init__(self) -> None:
         self._links: dict[int, _Links] = {}
         self._references: Counter[int] = Counter()
 
     def delay_for(self, author: NodeId, body: Body) -> Duration:
-        """Take a new statement; returns how long it may wait for others to share a frame."""
+        """Record a new statement and return how long it may wait to be batched with others."""
         if isinstance(body, LinkState):
             return WAITS_NS[self.change(author, body)]
         return CLOSED_NS if isinstance(body, SuspicionReport) else RELAY_NS
 
     def change(self, author: NodeId, state: LinkState | None) -> LinkChange:
-        """Replace the links of an author (None: unknown).
+        """Replace the recorded link state of `author` and return what kind of change that is.
 
-        A lost link counts as closed only at the first of its two ends to report it.
+        A lost standing link counts as `CLOSED` only for the first of its two ends to report it.
+
+        Args:
+            state: The new link state, or None to forget the author's links.
         """
         author_tag = tag_of(author)
         old = self._links.pop(author_tag, _NO_LINKS)

@@ -1,7 +1,7 @@
-"""Statements that cannot be believed yet, or were refused.
+"""Bookkeeping for gossiped statements that were rejected or cannot be trusted yet.
 
-In a closed mesh a statement counts only once its author has shown a certificate, which may come
-later.
+In a mesh that requires certificates, a statement is accepted only after its author's certificate is
+known. Gossip may deliver the statement first, and then it waits here.
 """
 
 from __future__ import annotations
@@ -16,14 +16,17 @@ from protocols.types import MINUTE, Instant, NodeId
 T = TypeVar("T")
 
 WAITING_MAX = 4_096
+"""Maximum number of statements held while they wait for their author's certificate."""
+
 REFUSED_MAX = 4_096
+"""Maximum number of rejected statements that are remembered to avoid requesting them again."""
 
 REFUSED_NS = 5 * MINUTE
-"""How long a refused statement is not asked for again, however often it is announced."""
+"""Time for which a rejected statement is not requested again, however often it is announced."""
 
 
 class PendingStatement(NamedTuple):
-    """A statement whose author's certificate may still come, and how it arrived."""
+    """A statement that has not passed the trust check, with its sender and remaining hop limit."""
 
     via: NodeId
     entry: StatementEntry
@@ -31,14 +34,22 @@ class PendingStatement(NamedTuple):
 
 
 class PendingStatements:
-    """Bounded: digests bring dropped statements again."""
+    """Statements that await their author's certificate, and a cache of recently rejected ones.
+
+    Both are bounded and evict their oldest entry. That is safe, because anti-entropy fetches an
+    evicted statement again.
+    """
 
     def __init__(self) -> None:
         self._waiting: dict[int, PendingStatement] = {}
         self._refused: dict[int, tuple[int, Instant]] = {}
 
     def refuse(self, code: str, waiting: PendingStatement, now: Instant) -> list[Effect]:
-        """Remember a refused statement, and report it unless only its author is unknown yet."""
+        """Record a statement that failed the trust check with the error `code`.
+
+        If its author is merely unknown so far, the statement is held silently. Otherwise it is
+        remembered as rejected, and a note with the code is returned.
+        """
         entry = waiting.entry
         if code == UNKNOWN:
             _put_bounded(self._waiting, entry.tag, waiting, WAITING_MAX)
@@ -50,10 +61,11 @@ class PendingStatements:
         return [Note(code, {"author": author, "kind": kind, "via": waiting.via})]
 
     def has(self, tag: int, sequence: int, now: Instant) -> bool:
-        """Whether to skip a request: this statement or a newer one waits here, or it was refused.
+        """Return whether requesting an announced statement is pointless.
 
-        A refusal counts for that sequence alone: a false statement with a high one must not hide
-        true ones.
+        It is if that version or a newer one is already waiting here, or if exactly that version was
+        recently rejected. A rejection does not cover lower sequence numbers, so that a bogus
+        statement with a high number cannot hide valid ones.
         """
         waiting = self._waiting.get(tag)
         refused = self._refused.get(tag)
@@ -62,7 +74,7 @@ class PendingStatements:
         return refused is not None and sequence == refused[0] and now < refused[1]
 
     def of(self, author: NodeId) -> list[PendingStatement]:
-        """Remove and return what waited for this author, which has shown its certificate."""
+        """Remove and return the statements that were waiting for this author's certificate."""
         tags = [
             tag
             for tag, pending in self._waiting.items()

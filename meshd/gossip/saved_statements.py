@@ -1,8 +1,10 @@
-"""Which statements survive a restart.
+"""Persistence of the gossiped statements that must survive a restart.
 
-- revocations, so that a revoked certificate stays revoked, and elements
-- presences of neighbours: their addresses are dialled after a restart
-- this node's own links and suspicions: it may be the only node near enough to know a dead one
+- Revocations are stored so that a revoked certificate stays revoked.
+- Orbital elements are stored.
+- Presences of neighbours are stored so that their addresses can be dialled after a restart.
+- This node's own link state and suspicions are stored, because it may be the only node close enough
+  to a dead node to know of the failure.
 """
 
 from __future__ import annotations
@@ -16,19 +18,21 @@ from protocols.record import LinkState, Orbit, Presence, Record, SuspicionReport
 from protocols.types import Instant, NodeId
 
 SAVED_ROW = "kept/"
+"""Key prefix of the stored rows that hold gossiped statements, one per tag."""
+
 NEIGHBOURS_MAX = 256
-"""Presences: those of the latest neighbours."""
+"""Maximum number of recent neighbours whose presence statements are kept on disk."""
 
 _rows = msgspec.msgpack.Decoder(Record)
 
 
 def restore_records(rows: tuple[tuple[str, bytes], ...]) -> tuple[Record, ...]:
-    """The saved records among the rows of a store, in any order."""
+    """Decode the saved signed records from the rows loaded at startup, in no particular order."""
     return tuple(_rows.decode(value) for key, value in rows if key.startswith(SAVED_ROW))
 
 
 class SavedStatements:
-    """Decides which rows to write and delete."""
+    """Decides which gossiped statements to write to disk and when to delete them."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
@@ -37,9 +41,11 @@ class SavedStatements:
     def restore(
         self, rows: tuple[tuple[str, bytes], ...], now: Instant
     ) -> tuple[tuple[Record, ...], list[Effect]]:
-        """The saved records, to be verified anew, and the deletion of outdated rows.
+        """Load the saved statements at startup.
 
-        Presences come first: the other records are about nodes with a presence.
+        Returns:
+            The signed records, which the caller must verify again, and the effects that delete
+                expired rows. Presences come first, because the other records depend on them.
         """
         presences: list[Record] = []
         others: list[Record] = []
@@ -55,7 +61,11 @@ class SavedStatements:
         return (*presences, *others), outdated
 
     def keep(self, entry: StatementEntry | None, *, neighbour: bool) -> list[Effect]:
-        """Write the row of an accepted statement, if its kind is saved."""
+        """Return the effects that persist an accepted statement, if it is of a kind that is saved.
+
+        Args:
+            neighbour: Whether the author is a neighbour. Only neighbours' presences are saved.
+        """
         if entry is None:
             return []
         match entry.statement.body:
@@ -71,7 +81,10 @@ class SavedStatements:
                 return []
 
     def forget(self, entry: StatementEntry) -> list[Effect]:
-        """Delete the row of a revoked or expired statement; presences stay, for their addresses."""
+        """Return the effect that deletes a statement that has expired or whose author was revoked.
+
+        Revocation lists stay on disk, and so do presences, whose addresses remain useful.
+        """
         if isinstance(entry.statement.body, Orbit | SuspicionReport | LinkState):
             return [Persist(f"{SAVED_ROW}{entry.tag}", None)]
         return []

@@ -1,4 +1,7 @@
-"""The newest statement of every author and kind, and sums over ranges of their tags for digests."""
+"""The gossip table: the newest statement per author and kind, with an index for digests.
+
+A statement's tag is a hash of its author and kind, and its mark is a hash of its content.
+"""
 
 from __future__ import annotations
 
@@ -13,9 +16,10 @@ from protocols.types import Instant, NodeId
 
 
 class StatementTable:
-    """Received statements by tag, in front of those of the roster.
+    """The newest known statement for each tag, layered over the preloaded roster.
 
-    Digests leave out beacons, which do not travel far.
+    A received statement overrides the roster's entry with the same tag. Beacons are excluded from
+    anti-entropy digests, because their hop limit means that neighbours hold different ones.
     """
 
     def __init__(self) -> None:
@@ -23,25 +27,31 @@ class StatementTable:
         self._received: dict[int, StatementEntry] = {}
         self._index = TagIndex()
         self._whole: TagIndex | None = None
-        """Includes the roster: built for a neighbour that has another one, until the next
-        change.
+        """Cached index that also covers the roster, or None if the table has changed since.
+
+        It is built on demand, for a neighbour that has a different roster.
         """
         self._earliest_expiry: Instant | None = None
-        """No received statement expires before."""
+        """Lower bound on the expiry times of all received statements; None if there are none."""
 
     def __len__(self) -> int:
-        """Received statements only: the roster is not stored here."""
+        """Return the number of received statements, not counting those in the roster."""
         return len(self._received)
 
     def get(self, tag: int) -> StatementEntry | None:
         return self._received.get(tag) or self.roster.entries.get(tag)
 
     def sequence(self, tag: int) -> int:
+        """Return the sequence number of the statement with this tag, or 0 if there is none."""
         entry = self.get(tag)
         return entry.statement.sequence if entry else 0
 
     def lacks(self, item: Held) -> bool:
-        """Whether a neighbour holds a newer statement, or another one of the same sequence."""
+        """Return whether an announced statement is unknown, newer than ours, or in conflict with
+        it.
+
+        A conflict is a different statement with the same sequence number.
+        """
         known = self.get(item.tag)
         if known is None or known.statement.sequence < item.sequence:
             return True
@@ -58,9 +68,9 @@ class StatementTable:
             self._whole = None
 
     def load(self, roster: Roster, me: NodeId) -> None:
-        """Use a roster from now on: drop the statements that it contains or replaces.
+        """Install a roster, and drop the received statements that it contains or supersedes.
 
-        Of this node's own statements, those that differ from it stay.
+        Statements by this node (`me`) are kept whenever their content differs from the roster's.
         """
         self.roster = roster
         for entry in list(self._received.values()):
@@ -74,7 +84,9 @@ class StatementTable:
         self._whole = None
 
     def forget_expired(self, now: Instant) -> list[StatementEntry]:
-        """Drop and return received statements that have expired; those of the roster stay."""
+        """Remove and return the received statements that have expired. Roster entries
+        never expire.
+        """
         if self._earliest_expiry is None or now < self._earliest_expiry:
             return []
         expired = [entry for entry in self._received.values() if entry.expired(now)]
@@ -85,7 +97,7 @@ class StatementTable:
         return expired
 
     def forget_author(self, author: NodeId) -> list[StatementEntry]:
-        """Drop and return the received statements of an author."""
+        """Remove and return all received statements by one author."""
         entries = [entry for entry in self._received.values() if entry.statement.author == author]
         for entry in entries:
             self._drop(entry)
@@ -97,17 +109,21 @@ class StatementTable:
         self._whole = None
 
     def all(self) -> list[StatementEntry]:
-        """All statements, in order of author and kind."""
+        """Return all statements, including the roster's, sorted by author and kind."""
         return sorted(
             {**self.roster.entries, **self._received}.values(), key=lambda entry: entry.key
         )
 
     def beacons(self) -> list[StatementEntry]:
-        """The received beacons."""
+        """Return the beacons (load reports) in the table, not counting those in the roster."""
         return [e for e in self._received.values() if isinstance(e.statement.body, Beacon)]
 
     def index(self, *, whole: bool) -> TagIndex:
-        """The index for digests: of received statements, or, if `whole`, of the roster as well."""
+        """Return the index from which anti-entropy digests are computed.
+
+        Args:
+            whole: Cover the roster's statements as well as the received ones.
+        """
         if not whole or not self.roster.entries:
             return self._index
         if self._whole is None:
@@ -120,9 +136,9 @@ class StatementTable:
 
 
 class TagIndex:
-    """The marks of statements by tag, so that any range of tags can be listed and summed.
+    """An index from statement tags to content hashes (marks) that lists and checksums tag ranges.
 
-    Tags are sorted when a range is read: many statements come between two digests.
+    Tags are sorted lazily when a range is read, because many statements arrive between digests.
     """
 
     def __init__(self, marks: Iterable[tuple[int, int]] = ()) -> None:
@@ -139,12 +155,16 @@ class TagIndex:
             self._tags = None
 
     def between(self, low: int, high: int) -> list[int]:
-        """The tags from `low` to `high`, both included."""
+        """Return the sorted tags from `low` to `high`, inclusive."""
         if self._tags is None:
             self._tags = sorted(self._marks)
         return self._tags[bisect_left(self._tags, low) : bisect_right(self._tags, high)]
 
     def span(self, low: int, bits: int) -> Span:
-        """The sum of the marks whose tags have the first `bits` bits of `low`."""
+        """Return the count and checksum of the statements whose tags share `low`'s first `bits`
+        bits.
+
+        The checksum is the sum of their content hashes modulo 2^63.
+        """
         tags = self.between(low, low | (TAG_MAX >> bits))
         return Span(low, bits, len(tags), sum(map(self._marks.__getitem__, tags)) & TAG_MAX)

@@ -1,6 +1,4 @@
-"""The statements that neighbours have announced and we lack, and which neighbour each is asked
-of.
-"""
+"""The pull side of gossip: announced statements that this node lacks, and whom to ask for each."""
 
 from __future__ import annotations
 
@@ -10,38 +8,53 @@ from dataclasses import dataclass, field
 from protocols.types import MILLISECOND, Duration, Instant, NodeId
 
 WANTED_MAX = 65_536
+"""Maximum number of missing statements that are tracked. Further announcements are ignored."""
+
 REQUESTED_MAX = 256
-"""From one neighbour at a time: as many as a frame of records holds."""
+"""Maximum number of statements requested from one neighbour at a time; one frame's worth."""
 
 RESPONSE_NS = 300 * MILLISECOND
-"""A neighbour that sends nothing within this time and a round trip is asked last from then on."""
+"""Time, beyond a round trip, that a neighbour has to send a requested statement.
+
+After a timeout, that neighbour moves to the end of the statement's list of sources.
+"""
 
 TRIES_MAX = 4
-"""After these the next digest has to find it."""
+"""Maximum number of retries for a missing statement, after which it is left to anti-entropy."""
 
 
 @dataclass(slots=True)
 class WantedStatement:
+    """A statement that neighbours have announced and that this node has not received yet."""
+
     sequence: int
     sources: list[NodeId]
-    """The neighbours that hold it; the first is asked first."""
+    """The neighbours that have announced the statement, in the order in which they are asked."""
     asked: NodeId | None = None
+    """The neighbour with an outstanding request for the statement, or None."""
     tries: int = 0
 
 
 @dataclass(slots=True)
 class AnnouncingPeer:
-    """A neighbour: the tags asked of it and not sent yet, and those that it can be asked for."""
+    """The state of this node's statement requests to one neighbour."""
 
     delay_ns: Duration
     asked: dict[int, None] = field(default_factory=dict)
+    """Tags that were requested from this neighbour and have not arrived yet."""
     ready: dict[int, None] = field(default_factory=dict)
-    """May contain tags that have come, or were asked of another neighbour; these are skipped."""
+    """Tags that can be requested from this neighbour.
+
+    Entries that have since arrived or been requested elsewhere are skipped when dequeued.
+    """
     deadline: Instant = 0
 
 
 class WantList:
-    """Each statement is asked of one neighbour at a time, however many announce it."""
+    """Schedules requests for missing statements, with timeouts and retries.
+
+    Each statement is requested from only one neighbour at a time, however many announce it.
+    """
 
     def __init__(self) -> None:
         self._wanted: dict[int, WantedStatement] = {}
@@ -54,7 +67,7 @@ class WantList:
         self._sources[node] = AnnouncingPeer(delay_ns)
 
     def remove_peer(self, node: NodeId) -> None:
-        """Its link is gone: ask other neighbours for what it was asked."""
+        """Forget a neighbour whose link is down, and reassign its requests to other neighbours."""
         self._sources.pop(node, None)
         for tag, wanted in list(self._wanted.items()):
             is_source = node in wanted.sources
@@ -64,7 +77,7 @@ class WantList:
                 self._offer_to_first(tag, wanted)
 
     def announced(self, tag: int, sequence: int, node: NodeId) -> None:
-        """A neighbour announces a statement that we lack."""
+        """Record that neighbour `node` has announced a statement that this node lacks."""
         source = self._sources.get(node)
         wanted = self._wanted.get(tag)
         if source is None or (wanted is None and len(self._wanted) >= WANTED_MAX):
@@ -80,9 +93,9 @@ class WantList:
             source.ready[tag] = None
 
     def received(self, tag: int, sequence: int, node: NodeId, now: Instant) -> Sequence[NodeId]:
-        """A statement has come from a neighbour; returns the neighbours known to hold it.
+        """Record that a statement has arrived from `node`; return the neighbours known to have it.
 
-        A neighbour that sends has more time for the rest.
+        If it answers a request, the deadline for that neighbour's other requests is extended.
         """
         wanted = self._wanted.get(tag)
         if wanted is None:
@@ -102,7 +115,7 @@ class WantList:
         return min((s.deadline for s in self._sources.values() if s.asked), default=None)
 
     def ask(self, now: Instant) -> dict[NodeId, list[int]]:
-        """The tags to ask for now, by neighbour."""
+        """Return the tags to request now from each neighbour, including retries after timeouts."""
         for source in self._sources.values():
             if source.asked and source.deadline <= now:
                 late = source.asked
@@ -118,7 +131,9 @@ class WantList:
         return {node: tags for node, tags in requests.items() if tags}
 
     def _requests_for(self, node: NodeId, source: AnnouncingPeer) -> list[int]:
-        """Tags that this neighbour holds and no other was asked for, up to the bound."""
+        """Assign unrequested tags to a neighbour that has them, up to `REQUESTED_MAX`
+        outstanding.
+        """
         tags: list[int] = []
         while source.ready and len(source.asked) < REQUESTED_MAX:
             tag = next(iter(source.ready))
@@ -134,7 +149,7 @@ class WantList:
         source.deadline = now + RESPONSE_NS + 2 * source.delay_ns
 
     def _retry_later(self, tag: int, wanted: WantedStatement) -> None:
-        """The neighbour did not send it: ask others, or the same one again later."""
+        """Retry a failed request with the next source, or give up after `TRIES_MAX` retries."""
         wanted.tries += 1
         if wanted.tries > TRIES_MAX:
             self._remove(tag, wanted)
@@ -145,7 +160,9 @@ class WantList:
         self._offer_to_first(tag, wanted)
 
     def _offer_to_first(self, tag: int, wanted: WantedStatement) -> None:
-        """Nothing is asked for it now: its first source may be."""
+        """Queue a statement to be requested from its first source, or drop it if it has
+        none left.
+        """
         wanted.asked = None
         if wanted.sources:
             self._sources[wanted.sources[0]].ready[tag] = None

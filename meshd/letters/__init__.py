@@ -1,5 +1,6 @@
-"""Messages between applications, delivered once. Read `letters.py` first.
+"""Letters: durable messages between applications. Read `letters.py` first.
 
-`outbox.py` sends each posted letter again until its receipt comes; `mailbox.py` keeps received
-letters until an application has read them.
+`outbox.py` retransmits each letter until the receiver acknowledges it with a receipt. `mailbox.py`
+discards duplicates and stores received letters until an application has read them, so each letter
+is delivered once. `quotas.py` limits how many letters either side holds.
 """

@@ -1,4 +1,4 @@
-"""Letters: the machine that posts letters, receives them, and answers with receipts."""
+"""The state machine that sends letters, receives them, and acknowledges them with receipts."""
 
 from __future__ import annotations
 
@@ -28,21 +28,24 @@ from protocols.letter import Letter, Receipt
 from protocols.types import SECOND, Instant, NodeId
 
 RECEIPT_LIFETIME_NS = 300 * SECOND
+"""Time to live of the packet that carries a letter's receipt back to the sender."""
 
 
 class Letters:
-    """Both ends: the letters posted on this node and those that come to it."""
+    """State machine for durable messages, combining this node's outbox and its mailbox."""
 
     def __init__(self, me: NodeId, router: Router, revision: int = REVISION) -> None:
         self.outbox = LetterOutbox(me, router, revision)
         self.mailbox = Mailbox(revision)
         self._blocked = ""
-        """Why the store takes no letter now."""
+        """Error code for why the store cannot accept incoming letters at present; "" if it can."""
         self._ids = PacketIds(me, "r")
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
-        """All rows go first, in one commit: effects behind a second one would come after those of
-        the next event.
+        """Process one event and return its effects, with all `Persist` effects first.
+
+        The writes then form a single commit. Effects that waited for a second commit could be
+        overtaken by those of the next event.
         """
         return sorted(self._handle(event, now), key=lambda effect: not isinstance(effect, Persist))
 

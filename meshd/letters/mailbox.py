@@ -1,4 +1,4 @@
-"""The mailbox: each received letter once, until an application has read it."""
+"""The mailbox, which deduplicates incoming letters and stores them until they are read."""
 
 from __future__ import annotations
 
@@ -16,22 +16,32 @@ from protocols.letter import Letter
 from protocols.types import Instant, NodeId, PacketId
 
 TAKEN_MAX = 16_384
-"""Read letters that are remembered until they expire: a copy may still come."""
+"""Maximum number of tombstones, which mark read letters until they expire to reject duplicates."""
 
 STREAMS_MAX = 1_024
-"""Beyond it the stream that was silent longest is forgotten."""
+"""Maximum number of streams whose position is tracked. The least recently active is evicted."""
 
 MAIL_ROW = "mail/"
+"""Key prefix of the stored rows that hold unread letters, by mailbox number."""
+
 EARLY_ROW = "mail-early/"
+"""Key prefix of the stored rows that hold letters waiting for earlier ones in their stream."""
+
 TAKEN_ROW = "mail-taken/"
+"""Key prefix of the stored tombstones of read letters. Each holds the letter's expiry time."""
+
 STREAM_ROW = "mail-stream/"
+"""Key prefix of the stored rows that hold the last released position of each stream."""
 
 LetterKey = tuple[NodeId, PacketId]
+"""The identity of a received letter: its sender and its id."""
+
 Stream = tuple[NodeId, str]
+"""The identity of an ordered stream of letters: its sender and its name."""
 
 
 class StoredLetter(msgspec.Struct, frozen=True, array_like=True):
-    """A row: a letter, its sender, and when it came."""
+    """A received letter as it is stored on disk, with its sender and arrival time."""
 
     source: NodeId
     letter: Letter
@@ -42,19 +52,20 @@ _rows = msgspec.msgpack.Decoder(StoredLetter)
 
 
 class MailboxUsage(NamedTuple):
-    """How full a mailbox is."""
+    """The number and total size of the letters in a mailbox, and the size of its bookkeeping."""
 
     letters: int
     letter_bytes: int
     remembered: int
-    """Letters that were read and have not expired."""
+    """Number of letters that have been read but are still remembered to reject duplicates."""
     streams: int
 
 
 class Mailbox:
-    """Numbers letters in the order in which they may be read.
+    """The letters that this node has received and no application has read yet.
 
-    A letter of a stream that comes too early waits without a number.
+    Each letter gets a mailbox number when it becomes readable, and the numbers give the reading
+    order. A letter that arrives ahead of earlier ones in its stream is held back without a number.
     """
 
     def __init__(self, revision: int = REVISION) -> None:
@@ -62,35 +73,39 @@ class Mailbox:
         self._numbers: dict[LetterKey, int] = {}
         self._early: dict[Stream, dict[int, StoredLetter]] = {}
         self._last_read: OrderedDict[Stream, int] = OrderedDict()
-        """The highest position of each stream that may be read."""
+        """The highest sequence number in each stream that has been released to readers."""
         self._taken: dict[LetterKey, Instant] = {}
         self._expiries: list[tuple[Instant, LetterKey]] = []
         self._quotas = LetterQuotas(revision)
         self._by_port: dict[str, dict[int, StoredLetter]] = {}
         self.refusing: dict[str, None] = {}
-        """Ports with unread letters that have refused one since the last was taken."""
+        """Ports with unread letters that have refused a letter over quota since one was
+        last read.
+        """
         self._last_number = 0
 
     # --- queries ----------------------------------------------------------------------------------
 
     def unread(self, port: str) -> tuple[tuple[int, StoredLetter], ...]:
-        """The letters to a port, by number, in their order."""
+        """Return a port's unread letters as (mailbox number, letter) pairs, in reading order."""
         return tuple(self._by_port.get(port, {}).items())
 
     def find(self, number: int) -> StoredLetter | None:
-        """The letter with this number, if it is unread."""
+        """Return the unread letter with this mailbox number, or None if there is none."""
         return self._unread.get(number)
 
     def out_of_order(self) -> tuple[StoredLetter, ...]:
-        """Letters that wait for earlier ones of their stream."""
+        """Return the letters that are held back until earlier letters of their stream arrive."""
         return tuple(stored for early in self._early.values() for stored in early.values())
 
     def knows(self, source: NodeId, letter: PacketId) -> bool:
-        """Whether a letter is unread, or was read and has not expired."""
+        """Return whether a letter is waiting to be read, or has been read and is still
+        remembered.
+        """
         return (source, letter) in self._numbers or (source, letter) in self._taken
 
     def ports(self) -> dict[str, int]:
-        """The number of unread letters of each port."""
+        """Return the number of unread letters for each port that has any."""
         return {port: len(letters) for port, letters in self._by_port.items()}
 
     def usage(self) -> MailboxUsage:
@@ -120,9 +135,13 @@ class Mailbox:
         self._last_number = max(self._unread, default=0)
 
     def receive(self, source: NodeId, letter: Letter, now: Instant) -> tuple[str, list[Effect]]:
-        """Store a letter; returns the code of its receipt, "" for none, and the effects.
+        """Store an incoming letter, unless it is a duplicate, has expired or exceeds a quota.
 
-        The receipt must go behind these effects, so that the letter is on disk by then.
+        Returns:
+            The receipt code and the effects. The code is "ok" for a stored letter or a duplicate, a
+                quota's error code for a refused letter, and "" for an expired one, which gets no
+                receipt. The caller must emit the receipt after the effects, so that it is sent only
+                once the letter is on disk.
         """
         if letter.expires_at <= now:
             return "", []
@@ -132,7 +151,7 @@ class Mailbox:
             return "ok", [known]
         stream = (source, letter.stream)
         if letter.stream and letter.number <= self._last_read.get(stream, 0):
-            return "ok", [_no_row(stored)]  # read long ago
+            return "ok", [_no_row(stored)]  # the stream is already past this letter
         if code := self._quotas.refusal(source, letter.port, len(letter.body)):
             if letter.port in self._by_port:
                 self.refusing[letter.port] = None
@@ -144,12 +163,15 @@ class Mailbox:
         return "ok", [early, *self._admit_next(stream, now)]
 
     def take(self, number: int) -> list[Effect]:
-        """An application has read this letter. Unknown numbers were taken before."""
+        """Delete a letter that an application has read, leaving a tombstone to reject duplicates.
+
+        The call is idempotent: an unknown mailbox number is ignored.
+        """
         stored = self._unread.pop(number, None)
         if stored is None:
             return []
         key = (stored.source, stored.letter.id)
-        self._numbers.pop(key, None)  # a faulty sender may give two letters of a stream one id
+        self._numbers.pop(key, None)  # may be absent if a faulty sender reused a letter id
         self._quotas.remove(stored.source, stored.letter)
         port = stored.letter.port
         self.refusing.pop(port, None)
@@ -161,6 +183,9 @@ class Mailbox:
         return [Persist(_mail_key(number), None), row, *self._forget_oldest()]
 
     def wake(self, now: Instant) -> list[Effect]:
+        """Release held-back letters whose predecessors have expired, and drop expired
+        tombstones.
+        """
         effects: list[Effect] = []
         for stream in list(self._early):
             effects += self._admit_next(stream, now)
@@ -176,7 +201,9 @@ class Mailbox:
         self._quotas.add(stored.source, stored.letter)
 
     def _admit_next(self, stream: Stream, now: Instant) -> list[Effect]:
-        """Number the letters of a stream that may be read now."""
+        """Release, in order, the held-back letters of a stream that no longer wait for a
+        predecessor.
+        """
         early = self._early[stream]
         effects = list[Effect]()
         for number in sorted(early):
@@ -202,7 +229,7 @@ class Mailbox:
     # --- one letter -------------------------------------------------------------------------------
 
     def _admit(self, stored: StoredLetter) -> list[Effect]:
-        """Give a letter the next number."""
+        """Make a letter readable: assign the next mailbox number, persist it and announce it."""
         self._last_number += 1
         self._enter(self._last_number, stored)
         row = Persist(_mail_key(self._last_number), msgspec.msgpack.encode(stored))
@@ -214,7 +241,10 @@ class Mailbox:
         self._quotas.add(stored.source, stored.letter)
 
     def _known_row(self, stored: StoredLetter) -> Persist | None:
-        """The row of a letter that has come before, to be written again; None for a new one."""
+        """Return a rewrite of the existing row if a letter is a duplicate, or None if it is new.
+
+        The rewrite makes the duplicate's receipt wait until the original is on disk.
+        """
         key = (stored.source, stored.letter.id)
         number = self._numbers.get(key)
         if number is not None:
@@ -241,7 +271,7 @@ class Mailbox:
 
 
 def _no_row(stored: StoredLetter) -> Persist:
-    """Deletes a row that does not exist: the effects behind it wait for the rows before it."""
+    """Return a write barrier: a no-op deletion that makes later effects wait for earlier writes."""
     return Persist(_early_key(stored), None)
 
 

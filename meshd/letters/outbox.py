@@ -1,4 +1,4 @@
-"""The outbox: each posted letter is sent again until its receipt comes or it expires."""
+"""The outbox, which retransmits each outgoing letter until it is acknowledged or expires."""
 
 from __future__ import annotations
 
@@ -28,34 +28,49 @@ from protocols.letter import Letter, Receipt
 from protocols.types import SECOND, Instant, NodeId, PacketId
 
 LETTER_PORT = "letter"
+"""Packet port that carries letters and their receipts."""
 
 SETTLED_MAX = 8_192
-"""Letters whose end is remembered."""
+"""Number of finished letters whose outcome is remembered for status queries."""
 
 RECEIPT_MARGIN_NS = 10 * SECOND
-"""Beyond a predicted round trip: what retries of the forwarder may take."""
+"""Initial time, beyond the predicted round trip, to wait for a receipt before retransmitting.
+
+It allows for the forwarder's hop-by-hop retransmissions.
+"""
 
 PATIENCE_DOUBLINGS_MAX = 2
-"""That is 40 s at most beyond a round trip."""
+"""Maximum number of times that `RECEIPT_MARGIN_NS` doubles for a letter, which caps it at 40 s."""
 
 REVIEW_NS = 60 * SECOND
-"""How often to check whether a letter still waits for a contact, or has another path."""
+"""Interval at which a letter that is waiting for a contact is checked for a faster route."""
 
 BACKOFF_NS = SECOND
+"""Base of the exponential backoff after a letter is refused or its packet is reported lost."""
+
 BACKOFF_DOUBLINGS_MAX = 5
-"""That is 32 s at most, when there is no path or no room."""
+"""Maximum number of times that a letter's retry backoff doubles, which caps it at 32 s."""
 
 ROUTE_BACK_NS = SECOND // 4
-"""After a new route, so that gossip brings the receiver its route for the receipt."""
+"""Delay between finding a new route and retransmitting a lost letter over it.
+
+It gives gossip time to tell the receiver about the return route for the receipt.
+"""
 
 LETTER_ROW = "letter/"
+"""Key prefix of the stored rows that hold outgoing letters until they are delivered or expire."""
+
 COUNT_ROW = "letter-count"
+"""Key of the stored row that holds the highest reserved sequence number for stream letters."""
+
 COUNT_BLOCK = 1_000
-"""Numbers are reserved on disk in blocks, so that none is used twice after a crash."""
+"""Number of letter sequence numbers reserved per disk write, so that a crash never reuses one."""
 
 
 class PostedLetter(msgspec.Struct, frozen=True, array_like=True):
-    """A row: a posted letter, without the fields that are set each time it is sent."""
+    """An outgoing letter as stored on disk, without the ordering fields set at each
+    transmission.
+    """
 
     destination: NodeId
     letter: Letter
@@ -66,22 +81,30 @@ _rows = msgspec.msgpack.Decoder(PostedLetter)
 
 @dataclass(frozen=True, slots=True)
 class LetterInTransit:
-    """A posted letter, the packet that carries it, if any, and when to check it again."""
+    """The retransmission state of an outgoing letter that has not been acknowledged yet."""
 
     posted: PostedLetter
     packet: PacketId | None
+    """Id of the packet that carries the latest copy, or None while the letter waits to be sent."""
     wake_at: Instant
     tries: int = 0
     receipt_due: Instant = 0
-    """When the receipt is late, by the path at the time of sending."""
+    """Time at which the receipt is overdue, given the route predicted at the last transmission."""
     lost: bool = False
-    """Its packet was lost: the back-off ends early if a new route leads there."""
+    """Whether the last packet was reported lost. If so, a new route cuts the backoff short."""
     awaited_until: Instant = 0
-    """A copy arrives in time, and its receipt may take until then: even past the expiry."""
+    """Time until which to wait for a receipt even if the letter has expired; 0 for no extension.
+
+    It is set when a copy is predicted to arrive before the expiry but the round trip is slow.
+    """
 
 
 class LetterOutbox:
-    """Sends letters and settles them. One counter numbers the letters of all streams."""
+    """Stores outgoing letters and retransmits each until it is acknowledged or expires.
+
+    A single counter provides the sequence numbers of all streams, so the numbers within one stream
+    increase but may have gaps.
+    """
 
     def __init__(self, me: NodeId, router: Router, revision: int = REVISION) -> None:
         self._revision = revision
@@ -91,18 +114,21 @@ class LetterOutbox:
         self._sending: dict[PacketId, LetterInTransit] = {}
         self._quotas = LetterQuotas(revision)
         self.refusals: dict[PacketId, str] = {}
-        """The code of the last receipt of each letter that its receiver has refused for now."""
+        """The latest error code of each undelivered letter that its receiver has refused."""
         self._settled: OrderedDict[PacketId, str] = OrderedDict()
         self._letter_of_packet: dict[PacketId, PacketId] = {}
-        """The letter in each packet under way."""
+        """Map from the id of each packet in flight to the id of the letter that it carries."""
         self._count = self._reserved = 0
 
     def view(self) -> tuple[LetterInTransit, ...]:
-        """In the order in which they were posted."""
+        """Return the letters that are still being sent, in the order in which they were posted."""
         return tuple(self._sending.values())
 
     def state(self, letter: PacketId) -> str | None:
-        """ "sending", "ok" or why it was given up; None for an unknown or forgotten letter."""
+        """Return the status of an outgoing letter, or None if it is unknown or has been forgotten.
+
+        The status is "sending", "ok" once it is delivered, or the error code with which it failed.
+        """
         return "sending" if letter in self._sending else self._settled.get(letter)
 
     def next_deadline(self) -> Instant | None:
@@ -118,7 +144,11 @@ class LetterOutbox:
                 self._count = self._reserved = int(value)
 
     def post(self, event: LetterPosted, now: Instant) -> list[Effect]:
-        """Store a letter and send it; settled at once with a reason if it cannot be stored."""
+        """Persist a new outgoing letter and start sending it.
+
+        A letter that cannot be accepted fails immediately with a `LetterSettled` whose code is
+        "letter-too-large", "duplicate-id" or "letters-full".
+        """
         refusal = self._rejection(event)
         if refusal:
             return [LetterSettled(event.letter, event.destination, refusal)]
@@ -145,6 +175,7 @@ class LetterOutbox:
         return "letters-full" if full else ""
 
     def on_receipt(self, source: NodeId, receipt: Receipt, now: Instant) -> list[Effect]:
+        """Mark a letter as delivered if its receipt says "ok", and otherwise schedule a retry."""
         sending = self._sending.get(receipt.letter)
         if sending is None or sending.posted.destination != source:
             return []
@@ -162,7 +193,7 @@ class LetterOutbox:
         return effects
 
     def on_packet_lost(self, event: PayloadLost, now: Instant) -> list[Effect]:
-        """Only the packet is lost: send the letter again later."""
+        """Schedule the retransmission of a letter whose current packet was reported lost."""
         letter = self._letter_of_packet.get(event.packet)
         sending = self._sending.get(letter) if letter is not None else None
         if sending is None or sending.packet != event.packet:
@@ -170,6 +201,7 @@ class LetterOutbox:
         return self._retry_later(replace(sending, lost=True), now)
 
     def on_routes_changed(self, now: Instant) -> list[Effect]:
+        """Bring forward the retransmission of lost letters whose destination is now reachable."""
         for letter, sending in self._sending.items():
             if sending.lost and not self._waits_for_contact(sending.posted.destination, now):
                 wake_at = min(sending.wake_at, now + ROUTE_BACK_NS)
@@ -188,7 +220,9 @@ class LetterOutbox:
         return effects
 
     def _waits_for_contact(self, destination: NodeId, now: Instant) -> bool:
-        """Whether the path to a node has to wait for a contact."""
+        """Return whether there is no route to a node, or only a slow one that waits for a
+        contact.
+        """
         trip_ns = self._router.delays_from(self._me, now).get(destination)
         return trip_ns is None or trip_ns > RECEIPT_MARGIN_NS
 
@@ -224,7 +258,11 @@ class LetterOutbox:
         ]
 
     def _with_order(self, posted: PostedLetter) -> Letter:
-        """The letter, with the positions of unsettled earlier ones of its stream."""
+        """Return a letter with the fields filled in that let the receiver restore stream order.
+
+        `after` is the number of the latest unacknowledged earlier letter in the stream, and
+        `gap_until` is the time by which all such letters will have expired.
+        """
         letter = posted.letter
         if not letter.stream:
             return letter
@@ -242,7 +280,7 @@ class LetterOutbox:
         )
 
     def _retry_later(self, sending: LetterInTransit, now: Instant) -> list[Effect]:
-        """Send it again after a back-off."""
+        """Schedule a letter's retransmission with exponential backoff."""
         self._forget_packet(sending)
         backoff_ns = BACKOFF_NS << min(sending.tries, BACKOFF_DOUBLINGS_MAX)
         wake_at = min(now + backoff_ns, sending.posted.letter.expires_at)

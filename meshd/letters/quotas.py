@@ -1,4 +1,4 @@
-"""How many letters may wait in a mailbox or an outbox, so that no port and no node takes all."""
+"""Quotas on the letters in a mailbox or outbox, so that no single port or peer can fill it."""
 
 from __future__ import annotations
 
@@ -8,27 +8,40 @@ from protocols.letter import Letter
 from protocols.types import NodeId
 
 LANE_LETTERS_MAX = 1_024
+"""Maximum number of letters in a mailbox or outbox for one combination of peer and port."""
+
 LANE_BYTES_MAX = 64 << 20
-"""Between this node and one other, at one port."""
+"""Maximum total body size in a mailbox or outbox for one combination of peer and port."""
 
 SHARE_LETTERS_MAX = 2_048
+"""Maximum number of waiting letters per port (over all peers) and per peer (over all ports)."""
+
 SHARE_BYTES_MAX = 128 << 20
-"""At one port, with all nodes; and with one node, at all ports."""
+"""Maximum size of waiting letters per port (over all peers) and per peer (over all ports)."""
 
 BOX_LETTERS_MAX = 8_192
+"""Maximum number of letters in a whole mailbox or outbox."""
+
 BOX_BYTES_MAX = 256 << 20
+"""Maximum total body size of the letters in a whole mailbox or outbox."""
 
 Scope: TypeAlias = tuple[NodeId | None, str | None]
-"""A node and a port; None stands for all."""
+"""The (peer, port) pair to which a quota applies. None in either position means all."""
 
 
 class LetterCount(NamedTuple):
+    """A number of letters and the total size of their bodies."""
+
     letters: int = 0
     bytes: int = 0
 
 
 class LetterQuotas:
-    """Counts the letters of one box. Before revision 2 a box held as much as one lane does now."""
+    """Counts the letters in one mailbox or outbox by peer and port, and checks them against quotas.
+
+    When replaying a revision before 2, only one quota applies: the limit for a single peer and port
+    covers the whole box.
+    """
 
     def __init__(self, revision: int) -> None:
         self._revision = revision
@@ -39,7 +52,9 @@ class LetterQuotas:
         return self._counts.get((None, None), LetterCount())
 
     def refusal(self, node: NodeId, port: str, size: int) -> str:
-        """The code of the limit that one more letter would pass; "" if it fits."""
+        """Return the error code of the quota that another letter of `size` bytes would exceed, or
+        "".
+        """
         limits: list[tuple[Scope, int, int, str]] = [
             ((node, port), LANE_LETTERS_MAX, LANE_BYTES_MAX, "port-full"),
             ((None, port), SHARE_LETTERS_MAX, SHARE_BYTES_MAX, "port-full"),

@@ -1,4 +1,5 @@
-"""Which nodes are alive, suspect, gone or have left: SWIM over planned contacts.
+"""SWIM-style membership, adapted to links that come and go according to a contact plan.
 
-Read `membership.py` first. `suspicions.py` keeps which node suspects which.
+It decides whether each node is alive, suspect, gone (declared dead) or has left. Read
+`membership.py` first. `suspicions.py` records which nodes suspect which.
 """

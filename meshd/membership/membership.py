@@ -1,7 +1,11 @@
-"""Membership: which nodes are suspect, gone or have left.
+"""The membership state machine, which decides whether nodes are suspect, dead or have left.
 
-As in SWIM, neighbours suspect a silent node, and a suspect refutes with a newer statement. Here
-silence counts only during a planned contact, and a suspect is gone when no path leads to it.
+As in SWIM, a node that falls silent is suspected by its neighbours, and refutes the suspicion by
+publishing a newer presence statement. The issue time of a node's latest presence is its epoch,
+which serves as SWIM's incarnation number.
+
+Unlike in SWIM, silence counts only while a link should be up, and there is no suspicion timeout: a
+suspect is declared dead ("gone") as soon as no route leads to it.
 """
 
 from __future__ import annotations
@@ -35,56 +39,74 @@ from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant, NodeId
 
 PRESENCE_TTL_NS = 24 * HOUR
+"""Time to live of a presence, the statement in which a node announces its name and addresses."""
 
 MISSED_NS = 2 * SECOND
-"""A neighbour whose link went down has this long to return, since a restart or a damaged frame is
-no failure. If the link went down because it was silent, the neighbour is suspect at once."""
+"""Grace period for a neighbour to reconnect after an unexpected link loss before it is suspected.
+
+It keeps a quick restart or a corrupt frame from counting as a failure. There is no grace period if
+the link was closed because heartbeats went unanswered.
+"""
 
 RETURN_NS = 20 * SECOND
-"""After a restart of this node its former neighbours have this long to dial again: they try every
-8 s."""
+"""Time that former neighbours have to reconnect after this node restarts, before it suspects them.
+
+They redial at intervals of up to 8 s.
+"""
 
 SPARED_NS = 10 * SECOND
-"""After a refutation the same neighbour waits this long before it suspects the node again, and
-twice as long each time (up to `SPARED_MAX_NS`), unless another one suspects it too: a link may be
-broken while both its ends are alive."""
+"""Initial backoff before this node again suspects a neighbour that has refuted its suspicion.
+
+The backoff doubles with each refutation, up to `SPARED_MAX_NS`, because a link can be broken while
+both its ends are alive. It is skipped if another node suspects the neighbour too.
+"""
 
 SPARED_MAX_NS = 10 * MINUTE
+"""Upper bound of the backoff before a neighbour that keeps refuting is suspected again."""
+
 REFUTED_NS = SECOND // 2
-"""Between two refutations."""
+"""Minimum interval between two refutations by this node of suspicions against it."""
 
 WAIT_NS = SECOND
-"""A path that waits longer than this for a contact does not count."""
+"""Longest total wait for contacts that a route may include for a suspect to count as reachable."""
 
 REVIEW_NS = SECOND
-"""How often suspects are reviewed: the last contact on the path to one may have ended."""
+"""Interval at which suspects are rechecked, because the last route to one may have closed."""
 
 _SUPERSEDED_MAX = 64
+"""Number of its own earlier epochs that a node remembers, to avoid refuting them again."""
 
 Verdict: TypeAlias = Literal["suspect", "gone", "left"]
+"""The status of a node that is not considered alive. "gone" means declared dead."""
 
 
 @dataclass(slots=True)
 class MissingNeighbour:
-    """A neighbour without a link that should have one."""
+    """A neighbour that should have a link to this node but does not."""
 
     suspect_at: Instant
+    """Time from which the neighbour is suspected if it has not reconnected."""
     restored: bool = False
-    """Known only from our own statements before a restart: any newer statement of it clears it."""
+    """Whether the entry was recovered from statements that this node published before a restart.
+
+    Such an entry is removed as soon as the neighbour refutes the suspicion.
+    """
     planned: bool = False
-    """Its link went down during a contact."""
+    """Whether the link went down during a planned contact."""
     reprieve_ns: Duration = SPARED_NS
+    """Backoff to apply after the neighbour's next refutation, before suspecting it again."""
 
 
 class Membership:
-    """Suspects neighbours that are silent during a contact, and reviews all suspects of the mesh.
+    """State machine that suspects missing neighbours and derives a verdict on every node.
 
-    - **suspect**: a neighbour suspects the node at its present epoch
-    - **gone**: it is suspect and no path leads to it, so no neighbour that could hear it does. That
-      stands across gaps of the plan until an accuser hears it again, or it publishes a presence
-    - **left**: it has reported itself, since it was stopped on purpose
+    - **suspect**: at least one neighbour suspects the node at its current epoch (incarnation).
+    - **gone**: the node is suspect and no route leads to it, so every neighbour that could hear it
+      has lost it. The verdict persists across gaps in the contact plan, until an accuser hears from
+      the node again or the node publishes a new presence.
+    - **left**: the node has reported itself as suspect, which announces a graceful shutdown.
 
-    A suspect that is alive publishes its presence again, which begins a new epoch.
+    A live suspect refutes the suspicion by republishing its presence, which starts a new epoch.
     """
 
     def __init__(self, me: NodeId, router: Router) -> None:
@@ -93,47 +115,53 @@ class Membership:
         self._epochs: dict[NodeId, Instant] = {}
         self._suspicions = Suspicions()
         self._own_suspicions: dict[int, Instant] = {}
-        """The suspects that we have published, by tag, with their epochs."""
+        """The suspicions that this node has published, as a map from node tag to
+        suspected epoch.
+        """
         self._links: dict[NodeId, None] = {}
         self._missing: dict[NodeId, MissingNeighbour] = {}
         self._verdicts: dict[NodeId, Verdict] = {}
         self._accusers: dict[NodeId, frozenset[NodeId]] = {}
-        """For each node that is gone: the neighbours that suspect it."""
+        """Map from each node that is declared dead to the nodes that suspect it."""
         self._presence: Presence | None = None
         self._superseded: deque[Instant] = deque(maxlen=_SUPERSEDED_MAX)
-        """Earlier epochs of this node."""
+        """This node's earlier epochs. Suspicions that name one of them need no refutation."""
         self._leaving = False
         self._started_at: Instant = 0
         self._refute_at: Instant | None = None
         self._review_at: Instant | None = None
 
     def verdict(self, node: NodeId) -> Verdict | None:
-        """None for a node that no neighbour suspects."""
+        """Return "suspect", "gone" (declared dead) or "left" for a node, or None if it is
+        unsuspected.
+        """
         return self._verdicts.get(node)
 
     @property
     def gone(self) -> tuple[NodeId, ...]:
-        """The nodes that are gone or have left."""
+        """The nodes that have been declared dead or have left the mesh gracefully."""
         return tuple(node for node, verdict in self._verdicts.items() if verdict != "suspect")
 
     def suspecting(self, node: NodeId, now: Instant) -> frozenset[NodeId]:
-        """The nodes that suspect one at its present epoch."""
+        """Return the nodes that suspect `node` at its current epoch (incarnation)."""
         return self._suspicions.of(tag_of(node), self._epoch(node), now)
 
     def accusers(self, node: NodeId) -> frozenset[NodeId]:
-        """The nodes by whose doubts a node is gone."""
+        """Return the nodes whose suspicions got `node` declared dead; empty if it is not dead."""
         return self._accusers.get(node, frozenset())
 
     @property
     def missing(self) -> Set[NodeId]:
-        """Neighbours that should be linked and are not."""
+        """The neighbours that should currently have a link to this node but do not."""
         return self._missing.keys()
 
     # --- events -----------------------------------------------------------------------------------
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
-        """Verdicts go first: a `Publish` comes back to this machine at once and may change one, and
-        the older verdict must not arrive after the newer.
+        """Process one event and return its effects, with any `Publish` effects last.
+
+        A `Publish` is fed back into this state machine immediately and may change a verdict.
+        Putting it last ensures that an older verdict is never reported after a newer one.
         """
         return sorted(self._handle(event, now), key=lambda effect: isinstance(effect, Publish))
 
@@ -191,7 +219,9 @@ class Membership:
         return effects
 
     def _forget(self, node: NodeId) -> list[Effect]:
-        """A node whose certificate was revoked is no member and has no verdict."""
+        """Remove a node whose certificate is no longer valid from the membership; clear its
+        verdict.
+        """
         self._missing.pop(node, None)
         self._epochs.pop(node, None)
         self._accusers.pop(node, None)
@@ -200,7 +230,9 @@ class Membership:
     # --- suspicions of this node ------------------------------------------------------------------
 
     def _on_link_lost(self, lost: LinkLost, now: Instant) -> None:
-        """Expect the node back, unless its contact has ended or we closed the link."""
+        """Mark a neighbour as missing, unless its contact has ended or the link was closed on
+        purpose.
+        """
         self._links.pop(lost.node, None)
         if not lost.expected and lost.code != "disconnected":
             self._expect([lost.node], now if lost.code == "silent" else now + MISSED_NS)
@@ -208,13 +240,15 @@ class Membership:
                 self._missing[lost.node].planned = True
 
     def _expect(self, nodes: list[NodeId], suspect_at: Instant, *, restored: bool = False) -> None:
-        """Suspect these nodes from an instant on, if they have no link by then."""
+        """Mark nodes as missing, to be suspected at `suspect_at` unless they have a link
+        by then.
+        """
         for node in nodes:
             if node not in self._links and node != self._me and len(self._missing) < SUSPICIONS_MAX:
                 self._missing.setdefault(node, MissingNeighbour(suspect_at, restored))
 
     def _publish_suspicions(self, now: Instant) -> list[Effect]:
-        """Publish the suspects of this node, if they have changed."""
+        """Recompute which neighbours this node suspects, and publish the set if it has changed."""
         self._drop_excused(now)
         suspects = {
             tag_of(node): epoch
@@ -231,18 +265,22 @@ class Membership:
         return [Publish(report_of(suspects), SUSPICIONS_TTL_NS)]
 
     def _drop_excused(self, now: Instant) -> None:
-        """Drop nodes that have refuted since their link went down, once the contact is over."""
+        """Stop expecting neighbours that have refuted a suspicion and whose contact has since
+        ended.
+        """
         for node, missing in list(self._missing.items()):
             due = missing.suspect_at <= now and missing.reprieve_ns > SPARED_NS and missing.planned
             if due and self._router.contact_end(node, now) is None:
                 del self._missing[node]
 
     def _is_confirmed(self, node: NodeId, epoch: Instant, now: Instant) -> bool:
-        """Whether another neighbour of the node suspects it, too."""
+        """Return whether any node other than this one suspects `node` at the given epoch."""
         return bool(self._suspicions.of(tag_of(node), epoch, now) - {self._me})
 
     def _epoch(self, node: NodeId) -> Instant | None:
-        """When the latest presence of a node was issued; None for an unknown node."""
+        """Return a node's epoch, the issue time of its latest presence, or None if it is
+        unknown.
+        """
         member_epoch = self._epochs.get(node)
         if member_epoch is not None or node not in self._router.members:
             return member_epoch
@@ -283,8 +321,10 @@ class Membership:
         return effects
 
     def _on_old_report(self, report: SuspicionReport, now: Instant) -> list[Effect]:
-        """Our own report from before a restart: those that have not been heard since stay suspect,
-        as this node may be the only one near them.
+        """Restore the suspicions that this node published before a restart.
+
+        Nodes that have not published a new presence since then remain suspected, because this node
+        may be their only neighbour.
         """
         for suspicion in report.peers:
             members = self._router.tagged((suspicion.peer,))
@@ -295,7 +335,10 @@ class Membership:
         ]
 
     def _refute(self, now: Instant) -> list[Effect]:
-        """Publish our presence again if any node suspects us: that begins a new epoch."""
+        """Refute any current suspicion of this node by republishing its presence with a new epoch.
+
+        Refutations are rate-limited to one per `REFUTED_NS`.
+        """
         self._refute_at = None
         epochs = self._suspicions.epochs(tag_of(self._me)).difference(self._superseded)
         if not epochs or self._presence is None or self._leaving:
@@ -310,7 +353,9 @@ class Membership:
     # --- verdicts ---------------------------------------------------------------------------------
 
     def _review_suspects(self, now: Instant) -> list[Effect]:
-        """Review all suspects."""
+        """Recompute the verdict on every suspect, and schedule another review if any suspects
+        remain.
+        """
         self._review_at = None
         suspects = [node for node, verdict in self._verdicts.items() if verdict == "suspect"]
         effects = [effect for node in suspects for effect in self._review(node, now)]
@@ -331,7 +376,7 @@ class Membership:
             self._review_at = None
         elif self._review_at is None:
             self._review_at = now + REVIEW_NS
-        # For routes and jobs it makes no difference whether a node is gone or has left.
+        # Routing and scheduling treat a node that has left like one that was declared dead.
         changed = VerdictChanged(node, "gone" if verdict == "left" else verdict or "alive")
         return [changed, Note(_CODES[verdict], {"node": node})]
 
@@ -345,7 +390,7 @@ class Membership:
         if accusers and accusers <= suspecting:
             self._accusers[node] = suspecting
             return "gone"
-        # One of its accusers hears it again: it is suspect until the next review.
+        # If an accuser has withdrawn, a dead node is only suspect until the next review.
         if accusers or self._router.is_reachable(node, now, WAIT_NS):
             return "suspect"
         self._accusers[node] = suspecting
@@ -358,3 +403,4 @@ _CODES: dict[Verdict | None, str] = {
     "left": "node-left",
     None: "node-cleared",
 }
+"""The code of the note that is emitted when a node gets each verdict; None means cleared."""

@@ -1,4 +1,4 @@
-"""Which node suspects which other one, by the latest `SuspicionReport` of each."""
+"""The table of which nodes suspect which, built from each node's latest `SuspicionReport`."""
 
 from __future__ import annotations
 
@@ -8,22 +8,26 @@ from protocols.record import Suspicion, SuspicionReport
 from protocols.types import HOUR, Instant, NodeId
 
 SUSPICIONS_TTL_NS = 24 * HOUR
+"""Time to live of a suspicion report. Its suspicions no longer count after that."""
 
 
 class Suspicions:
-    """The suspicions of every author, by the tag of the suspect.
+    """The suspicions that all nodes have published, indexed by author and by the suspect's tag.
 
-    A suspicion is about an epoch: the instant at which the suspect issued the presence that the
-    author knew. A newer presence refutes it.
+    A tag is a short hash of a node id. Each suspicion names an epoch, the counterpart of SWIM's
+    incarnation number: the issue time of the suspect's latest presence known to the author. A newer
+    presence refutes the suspicion.
     """
 
     def __init__(self) -> None:
         self._by_author: dict[NodeId, Mapping[int, Instant]] = {}
         self._by_suspect: dict[int, dict[NodeId, tuple[Instant, Instant]]] = {}
-        """For each suspect: (epoch, instant of the report), by author."""
+        """The suspected epoch and the report's issue time, by suspect's tag and then by author."""
 
     def update(self, author: NodeId, report: SuspicionReport, issued_at: Instant) -> list[int]:
-        """Replace the report of an author; returns the tags in the new one and the old one."""
+        """Replace an author's suspicion report, and return the tags in either the old or the new
+        one.
+        """
         old = self._by_author.pop(author, {})
         new = {d.peer: d.epoch for d in report.peers}
         for tag in old:
@@ -38,7 +42,7 @@ class Suspicions:
         return sorted(old.keys() | new.keys())
 
     def of(self, tag: int, epoch: Instant | None, now: Instant) -> frozenset[NodeId]:
-        """The authors that suspect a node at this epoch, in reports that have not expired."""
+        """Return the authors whose unexpired reports suspect the node with this tag at `epoch`."""
         return frozenset(
             author
             for author, (at, issued_at) in self._by_suspect.get(tag, {}).items()
@@ -46,10 +50,10 @@ class Suspicions:
         )
 
     def epochs(self, tag: int) -> frozenset[Instant]:
-        """The epochs at which any author suspects a node."""
+        """Return all epochs at which any author suspects the node with this tag."""
         return frozenset(epoch for epoch, _ in self._by_suspect.get(tag, {}).values())
 
 
 def report_of(epochs: Mapping[int, Instant]) -> SuspicionReport:
-    """The report with these epochs by tag, in order of tags."""
+    """Build a `SuspicionReport`, sorted by tag, from a map of node tag to suspected epoch."""
     return SuspicionReport(tuple(Suspicion(tag, epoch) for tag, epoch in sorted(epochs.items())))

@@ -1,4 +1,5 @@
-"""Operators, certificates, and which statements a node believes. Read `trust.py` first.
+"""Certificate-based trust: which nodes may link and whose statements are accepted.
 
-`policy.py` holds the settings of the node's own operator, `certificates.py` checks one certificate.
+Read `trust.py` first. `policy.py` holds this node's trust configuration, and `certificates.py`
+signs and verifies individual certificates.
 """

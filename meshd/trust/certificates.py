@@ -1,4 +1,4 @@
-"""Signs and checks certificates: pure functions of certificate, trusted operators and time."""
+"""Pure functions that sign node certificates and check their authenticity and validity."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ CERTIFICATE_ERRORS = (
     "certificate-expired",
     "certificate-revoked",
 )
-"""The codes with which a node may be refused as a neighbour."""
+"""The error codes with which the trust check can refuse a node as a neighbour."""
 
 Revoked = Mapping[NodeId, Collection[int]]
-"""The revoked serial numbers of each operator."""
+"""A map from each operator to the serial numbers of the certificates that it has revoked."""
 
 
 def seal(certificate: Certificate, signer: Signer) -> SignedCertificate:
-    """Sign a certificate for its operator."""
+    """Encode a certificate and sign it with `signer`, which must hold the operator's key."""
     data = msgspec.msgpack.encode(certificate)
     return SignedCertificate(data, signer(DOMAIN + data))
 
@@ -37,10 +37,14 @@ def seal(certificate: Certificate, signer: Signer) -> SignedCertificate:
 def verify_certificate(
     sealed: SignedCertificate | None, node: NodeId, policy: TrustPolicy, verifier: Verifier
 ) -> Certificate:
-    """The certificate of a node, if it is genuine, whatever the time. Raises ProtocolError.
+    """Verify that a trusted operator signed a certificate for `node`, and return it decoded.
 
-    "no-certificate", "bad-certificate" (unreadable, or not signed by its operator),
-    "certificate-mismatch" (of another node), "not-trusted" (its operator is not trusted here).
+    The validity period and revocations are not checked here; see `invalid_reason`.
+
+    Raises:
+        ProtocolError: "no-certificate" if `sealed` is None, "bad-certificate" if it is malformed or
+            its signature is wrong, "certificate-mismatch" if it is for another node, or
+            "not-trusted" if the policy does not trust its operator.
     """
     if sealed is None:
         message = f"{node} shows no certificate, and this daemon trusts operators"
@@ -59,7 +63,7 @@ def verify_certificate(
 
 
 def invalid_reason(certificate: Certificate, now: Instant, revoked: Revoked) -> str:
-    """Why a genuine certificate is not valid at an instant; "" if it is."""
+    """Return an error code if a certificate is revoked, not yet valid or expired, or else ""."""
     if certificate.serial in revoked.get(NodeId(certificate.operator), ()):
         return "certificate-revoked"
     if now < certificate.not_before:

@@ -1,4 +1,4 @@
-"""The operators that a daemon trusts, as its own operator has configured them."""
+"""A daemon's trust configuration: trusted operators, an allow-list, and its own certificate."""
 
 from __future__ import annotations
 
@@ -9,42 +9,48 @@ from protocols.certificate import SignedCertificate
 from protocols.types import NodeId
 
 OPERATORS_MAX = 64
+"""Maximum number of operators that a daemon can be configured to trust."""
 
 
 @dataclass(frozen=True, slots=True)
 class Operator:
-    """An operator may certify nodes, and flies satellites with these names or patterns
-    (`ONE-*`).
-    """
+    """A trusted satellite operator, which acts as the certificate authority for its nodes."""
 
     id: NodeId
     name: str = ""
     satellites: tuple[str, ...] = ("*",)
+    """Names or glob patterns, such as `ONE-*`, of the satellites that the operator owns."""
 
     def flies(self, satellite: str) -> bool:
+        """Return whether a satellite's name matches one of this operator's names or patterns."""
         return any(fnmatchcase(satellite, pattern) for pattern in self.satellites)
 
 
 @dataclass(frozen=True, slots=True)
 class TrustPolicy:
-    """Without operators the mesh is **open**, as in a laboratory: every node is believed.
+    """The configuration that determines which nodes a daemon trusts.
 
-    With `allow`, only those nodes may be neighbours, in an open mesh too.
+    With no `operators` the mesh is open, as in a laboratory: every node is trusted without a
+    certificate.
     """
 
     operators: tuple[Operator, ...] = ()
     allow: tuple[NodeId, ...] = ()
+    """If not empty, the only nodes that may be neighbours. This applies in an open mesh too."""
     certificate: SignedCertificate | None = None
-    """The certificate that this node shows to others."""
+    """The certificate that this node presents to other nodes, or None if it has none."""
 
     @property
     def open(self) -> bool:
+        """Whether no operators are configured, so that nodes need no certificates."""
         return not self.operators
 
     def trusts(self, operator: NodeId) -> bool:
         return any(known.id == operator for known in self.operators)
 
     def owner_of(self, satellite: str) -> NodeId | None:
-        """The operator that flies a satellite; None if two claim it."""
+        """Return the operator that owns a satellite, or None unless exactly one operator
+        claims it.
+        """
         claims = [known.id for known in self.operators if known.flies(satellite)]
         return claims[0] if len(claims) == 1 else None

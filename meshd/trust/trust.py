@@ -1,4 +1,4 @@
-"""Trust: which nodes may be neighbours, and which statements of which author are believed."""
+"""The state machine that decides which nodes may be neighbours and which statements to accept."""
 
 from __future__ import annotations
 
@@ -28,13 +28,15 @@ from protocols.record import CarriedStatement, Orbit, Presence, Statement, Verif
 from protocols.types import Instant, NodeId
 
 UNKNOWN = "unknown-author"
-"""The code of a statement whose author has not shown its certificate yet, but still may."""
+"""Error code for a statement whose author's certificate has not arrived yet, but still may."""
 
 
 class Trust:
-    """Checks certificates and statements. A node is **barred** once its certificate is not valid.
+    """Checks the certificates of nodes and the authority of gossiped statements.
 
-    In an open mesh every node is believed about itself.
+    When a node's certificate expires or is revoked, the node is excluded, and `TrustRevoked` tells
+    the other state machines. In an open mesh, which has no trusted operators, whatever a node says
+    about itself is accepted.
     """
 
     def __init__(self, me: NodeId, policy: TrustPolicy, verifier: Verifier) -> None:
@@ -43,24 +45,29 @@ class Trust:
         self._verifier = verifier
         self._revoked: dict[NodeId, frozenset[int]] = {}
         self._certificates: dict[NodeId, Certificate] = {}
-        """Certificates that were valid when they were shown."""
+        """The latest certificate of each node, which was valid when the node presented it."""
         self._excluded: dict[NodeId, str] = {}
-        """Of these, the nodes whose certificate is no longer valid, with the code."""
+        """The error code for each node whose certificate has since expired or been revoked."""
         self._next_expiry: Instant | None = None
 
     # --- queries ----------------------------------------------------------------------------------
 
     def check_neighbour(self, node: NodeId, sealed: SignedCertificate | None, now: Instant) -> None:
-        """Raises ProtocolError with the reason why a node may not be a neighbour."""
+        """Check that a node may be a neighbour, and remember the certificate that it presented.
+
+        Raises:
+            ProtocolError: The node is not on the allow-list or has no valid certificate. The code
+                is one of `CERTIFICATE_ERRORS`.
+        """
         if self.policy.allow and node not in self.policy.allow:
             raise ProtocolError("not-allowed", f"{node} is not in the allow-list of this daemon")
         if not self.policy.open:
             self._remember(node, self._valid_certificate(sealed, node, now))
 
     def refusal(self, statement: Statement, now: Instant) -> str:
-        """Why a signed statement is not believed; "" if it is.
+        """Return the error code for rejecting a correctly signed statement, or "" to accept it.
 
-        The certificate in a believed presence counts from now on.
+        As a side effect, the certificate in an accepted presence is recorded for its author.
         """
         try:
             self._check(statement, now)
@@ -69,7 +76,7 @@ class Trust:
         return ""
 
     def operator_of(self, node: NodeId) -> NodeId | None:
-        """The operator of a node that has shown its certificate."""
+        """Return the operator that certified a node, or None if the node is unknown or excluded."""
         if node == self._me and self.policy.certificate is not None:
             return NodeId(decode_certificate(self.policy.certificate).operator)
         known = self._certificates.get(node)
@@ -78,12 +85,16 @@ class Trust:
         )
 
     def distrust_reason(self, node: NodeId) -> str:
-        """Why a node that was certified once is barred; "" for any other."""
+        """Return the error code if a node's known certificate has expired or been
+        revoked, else "".
+        """
         return self._excluded.get(node, "")
 
     @property
     def revoked(self) -> dict[NodeId, tuple[int, ...]]:
-        """The revoked serial numbers of each operator, as far as they are known here."""
+        """The serial numbers of the revoked certificates known to this node, sorted, by
+        operator.
+        """
         return {node: tuple(sorted(serials)) for node, serials in sorted(self._revoked.items())}
 
     # --- events -----------------------------------------------------------------------------------
@@ -122,7 +133,9 @@ class Trust:
             self._next_expiry = certificate.not_after
 
     def _review(self, now: Instant) -> list[Effect]:
-        """Bar nodes whose certificates are no longer valid."""
+        """Exclude the nodes whose certificates have expired or been revoked, and report
+        each one.
+        """
         effects: list[Effect] = []
         for node, certificate in sorted(self._certificates.items()):
             code = invalid_reason(certificate, now, self._revoked)
@@ -143,7 +156,12 @@ class Trust:
     def _valid_certificate(
         self, sealed: SignedCertificate | None, node: NodeId, now: Instant
     ) -> Certificate:
-        """The certificate shown, if it is valid now. Raises ProtocolError."""
+        """Verify a node's certificate and return it decoded.
+
+        Raises:
+            ProtocolError: The certificate is missing, not authentic, revoked, or not valid at
+                `now`.
+        """
         certificate = verify_certificate(sealed, node, self.policy, self._verifier)
         code = invalid_reason(certificate, now, self._revoked)
         if code:
@@ -175,9 +193,12 @@ class Trust:
             raise ProtocolError(code, f"the certificate of {author} does not hold")
 
     def _check_orbit(self, author: NodeId, orbit: Orbit, now: Instant) -> None:
-        """Whether elements describe an orbit, and the author may publish them for the satellite.
+        """Check that orbital elements are plausible and that `author` is entitled to publish them.
 
-        Raises ProtocolError, and what `check_elements` raises.
+        Raises:
+            ProtocolError: The time from which they apply or their epoch is invalid, or the author
+                may not publish elements for this satellite.
+            MeshError: `check_elements` rejects the orbit itself.
         """
         check_elements(elements_of(orbit))
         if orbit.at % TICK_NS or orbit.at > now + AHEAD_MAX_NS:

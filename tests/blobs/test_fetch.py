@@ -1,4 +1,4 @@
-"""A blob is fetched piece by piece, within a window, from its source, and stays while wanted."""
+"""Tests that a blob is fetched piece by piece within a window, and is kept while it is pinned."""
 
 from __future__ import annotations
 
@@ -40,10 +40,25 @@ from protocols.cid import cid_of
 from protocols.types import SECOND, NodeId, PacketId
 
 T0 = 1_000 * SECOND
-ME, SOURCE, OTHER = (NodeId(name) for name in ("me", "source", "other"))
+"""Mission time at which each test starts."""
+
+ME = NodeId("me")
+"""Id of the node under test."""
+
+SOURCE = NodeId("source")
+"""Id of the node that has the blob."""
+
+OTHER = NodeId("other")
+"""Id of a third node."""
+
 SIZE = 6 * CHUNK_BYTES_MAX + 10
+"""Size of the test blob: six full pieces and one of 10 bytes."""
+
 DATA = bytes(SIZE)
+"""Content of the test blob."""
+
 CID = cid_of(DATA)
+"""Content id of the test blob."""
 
 
 def new_blobs(*blobs: bytes) -> Blobs:
@@ -57,13 +72,13 @@ def want(blobs: Blobs, source: NodeId = SOURCE, lifetime_s: int = 600) -> list[E
 
 
 def begin(blobs: Blobs, size: int | None = None, *held: tuple[int, int]) -> list[Effect]:
-    """Want the blob, and report what is on disk."""
+    """Start fetching the test blob, and report to the fetch which ranges are already on disk."""
     assert want(blobs) == [OpenBlob(CID)]
     return blobs.handle(BlobOpened(CID, size, held), T0)
 
 
 def wrote(blobs: Blobs, *numbers: int) -> list[Effect]:
-    """The disk reports these pieces as written."""
+    """Report the pieces with these indices as written to disk, and return the effects."""
     effects: list[Effect] = []
     for number in numbers:
         length = len(piece(number).data)
@@ -83,7 +98,7 @@ def piece(number: int, size: int = SIZE) -> Chunk:
 
 
 def requested(effects: list[Effect], source: NodeId = SOURCE) -> list[int]:
-    """The numbers of the pieces that these effects request."""
+    """Return the indices of the pieces that the effects request."""
     numbers = []
     for effect in effects:
         if isinstance(effect, PayloadOffered):
@@ -100,7 +115,7 @@ def test_the_first_piece_gives_the_size_and_opens_the_window() -> None:
     assert requested(begin(blobs)) == [0]
     effects = deliver(blobs, piece(0))
     assert effects[0] == WriteBlob(CID, 0, piece(0).data, SIZE)
-    assert requested(effects) == [1, 2]  # a window of three, and one is on its way to disk
+    assert requested(effects) == [1, 2]  # the window is three, and one piece is being written
     assert requested(wrote(blobs, 0)) == [3]
     assert requested(deliver(blobs, piece(3))) == [4]
     assert [requested(deliver(blobs, piece(i))) for i in (1, 2, 4, 5)] == [[5], [6], [], []]
@@ -114,7 +129,8 @@ def test_the_first_piece_gives_the_size_and_opens_the_window() -> None:
 
 
 def test_pieces_on_disk_are_not_requested_again() -> None:
-    blobs, piece_bytes = new_blobs(), CHUNK_BYTES_MAX
+    blobs = new_blobs()
+    piece_bytes = CHUNK_BYTES_MAX
     held = ((0, 2 * piece_bytes), (3 * piece_bytes, 4 * piece_bytes), (6 * piece_bytes, SIZE))
     assert requested(begin(blobs, SIZE, *held)) == [2, 4]
     (progress,) = blobs.view()
@@ -123,7 +139,8 @@ def test_pieces_on_disk_are_not_requested_again() -> None:
 
 
 def test_requests_wait_for_the_disk() -> None:
-    blobs, size = new_blobs(), 500 * CHUNK_BYTES_MAX
+    blobs = new_blobs()
+    size = 500 * CHUNK_BYTES_MAX
     begin(blobs)
     received = 0
     effects = deliver(blobs, Chunk(CID, 0, size, bytes(CHUNK_BYTES_MAX)))
@@ -199,7 +216,8 @@ def test_rejected_bytes_fail_the_fetch() -> None:
 def test_a_late_piece_is_requested_again_at_growing_intervals_until_the_fetch_fails() -> None:
     blobs = new_blobs()
     begin(blobs)
-    waits, now = [], T0
+    waits = []
+    now = T0
     while True:
         at = blobs.next_deadline()
         assert at is not None
@@ -217,7 +235,7 @@ def test_a_late_piece_is_requested_again_at_growing_intervals_until_the_fetch_fa
 def test_a_lost_request_is_repeated_soon_however_distant_its_source(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Right after a partition, routes may put its source out of reach for longer than it is."""
+    """Right after a partition, routing may overestimate how long the source will be unreachable."""
     monkeypatch.setattr(Router, "delays_from", lambda *_: {SOURCE: 100 * SECOND})
     blobs = new_blobs()
     (request,) = (e for e in begin(blobs) if isinstance(e, PayloadOffered))
@@ -248,7 +266,7 @@ def test_lost_requests_are_not_repeated_at_every_change_of_routes(
 def test_a_request_across_an_outage_is_repeated_when_that_ends_early(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The request has waited and arrived; its answer may have been given up meanwhile."""
+    """The delayed request may have arrived while its response was dropped, so a retry is needed."""
     delays = {SOURCE: 100 * SECOND}
     monkeypatch.setattr(Router, "delays_from", lambda *_: delays)
     blobs = new_blobs()
@@ -355,11 +373,12 @@ def test_fetches_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_concurrent_fetches_from_one_source_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "FROM_ONE_MAX", 1)
-    blobs, names = new_blobs(), [cid_of(bytes([number])) for number in range(4)]
+    blobs = new_blobs()
+    names = [cid_of(bytes([number])) for number in range(4)]
     wanted = [(names[0], SOURCE), (names[1], SOURCE), (names[2], SOURCE), (names[3], OTHER)]
     effects = [blobs.handle(BlobWanted(cid, source, SECOND), T0) for cid, source in wanted]
     assert effects == [[OpenBlob(names[0])], [], [], [OpenBlob(names[3])]]
-    # A fetch in the queue is not late: its time begins with its turn.
+    # A queued fetch cannot time out: its timeout starts when the fetch does.
     assert blobs.next_deadline() == T0 + SECOND
     later = T0 + SECOND // 2
     assert OpenBlob(names[1]) in blobs.handle(BlobUnwanted(names[0]), later)
@@ -375,7 +394,7 @@ def test_a_malformed_message_is_noted() -> None:
 
 
 def test_a_fetch_ends_when_a_shard_of_this_node_puts_out_the_blob() -> None:
-    """The shard and the fetch each pin it, so that one release does not drop a stored result."""
+    """The shard and the fetch each pin the blob, so one release does not drop a stored result."""
     blobs = new_blobs()
     want(blobs)
     finished = ShardFinished("run", "ok", "", CID, SIZE, SECOND)

@@ -1,4 +1,4 @@
-"""Blobs fill slow, long and parallel paths. Times are simulated."""
+"""Tests, in simulated time, that blob transfers saturate slow, long and parallel paths."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Small blobs are pushed to the nodes that will want them, before these request them."""
+"""Tests that small blobs are pushed to the nodes that will need them, ahead of any request."""
 
 from __future__ import annotations
 
@@ -35,10 +35,25 @@ from protocols.types import SECOND, Cid, Instant, NodeId, PacketId
 from sim.engine.host import MemoryBlobStore
 
 T0 = 1_000 * SECOND
-ME, SOURCE, OTHER = (NodeId(name) for name in ("me", "source", "other"))
+"""Mission time at which each test starts."""
+
+ME = NodeId("me")
+"""Id of the node under test."""
+
+SOURCE = NodeId("source")
+"""Id of the node that pushes the blob."""
+
+OTHER = NodeId("other")
+"""Id of a third node."""
+
 DATA = b"small"
+"""Content of the test blob, which is small enough to be pushed."""
+
 CID = cid_of(DATA)
+"""Content id of the test blob."""
+
 WRITTEN = WriteBlob(CID, 0, DATA, len(DATA))
+"""The effect that writes the whole test blob to disk."""
 
 
 def new_blobs(*blobs: bytes) -> Blobs:
@@ -60,7 +75,7 @@ def want(blobs: Blobs, source: NodeId = SOURCE, data: bytes = DATA) -> list[Effe
 
 
 def queue_fetch(blobs: Blobs) -> bytes:
-    """Queue one fetch from SOURCE behind as many as may run, and return its data."""
+    """Start the maximum number of fetches from `SOURCE`, queue one more, and return its data."""
     others = [str(number).encode() for number in range(limits.FROM_ONE_MAX + 1)]
     begun = [want(blobs, data=data) for data in others]
     assert begun[-1] == []
@@ -80,7 +95,7 @@ def test_a_blob_that_is_being_written_is_not_requested() -> None:
     assert push(blobs) == [WRITTEN]
     assert want(blobs) == []
     blobs.handle(BlobStored(CID, len(DATA)), T0)
-    assert blobs.handle(TimerFired(), T0 + 2 * IDLE_NS) == []  # it is wanted
+    assert blobs.handle(TimerFired(), T0 + 2 * IDLE_NS) == []  # the blob is pinned
 
 
 def test_a_blob_that_is_pushed_while_the_disk_is_read_is_accepted() -> None:
@@ -109,7 +124,10 @@ def test_false_bytes_are_replaced_from_the_named_source() -> None:
 
 @pytest.mark.parametrize("code", ["hash-mismatch", "bad-piece"])
 def test_false_bytes_do_no_harm_to_a_queued_fetch(code: str) -> None:
-    """Part of the true blob may be on disk; then the length does not fit."""
+    """A bogus push restarts the fetch, whether it fails on its hash or on its length.
+
+    The length can mismatch if part of the genuine blob is already on disk.
+    """
     blobs = new_blobs()
     data = queue_fetch(blobs)
     assert len(push(blobs, b"??", OTHER, name=cid_of(data))) == 1
@@ -118,7 +136,8 @@ def test_false_bytes_do_no_harm_to_a_queued_fetch(code: str) -> None:
 
 def test_a_queued_blob_that_is_pushed_has_time_to_be_written_and_frees_its_place() -> None:
     blobs = new_blobs()
-    data, later = queue_fetch(blobs), T0 + 59 * SECOND
+    data = queue_fetch(blobs)
+    later = T0 + 59 * SECOND
     assert len(push(blobs, data, now=later)) == 1
     effects = blobs.handle(TimerFired(), later + 2 * SECOND)
     assert BlobFailed(cid_of(data), "fetch-timeout") not in effects
@@ -153,14 +172,15 @@ def test_pushed_blobs_are_bounded_in_size_and_number(
 
 
 def test_a_blob_is_pushed_again_only_after_an_interval(monkeypatch: pytest.MonkeyPatch) -> None:
-    blobs, pushed = new_blobs(DATA), BlobPushed(CID, OTHER)
+    blobs = new_blobs(DATA)
+    pushed = BlobPushed(CID, OTHER)
     assert len(blobs.handle(pushed, T0)) == 1
     assert blobs.handle(pushed, T0 + server.PUSH_AGAIN_NS - 1) == []
     assert len(blobs.handle(pushed, T0 + server.PUSH_AGAIN_NS)) == 1
     monkeypatch.setattr(server, "PUSHES_MAX", 1)
     assert len(blobs.handle(BlobPushed(CID, SOURCE), T0 + server.PUSH_AGAIN_NS)) == 1
-    assert len(blobs.handle(pushed, T0 + server.PUSH_AGAIN_NS)) == 1  # it was forgotten
-    assert new_blobs().handle(pushed, T0) == []  # it is not here
+    assert len(blobs.handle(pushed, T0 + server.PUSH_AGAIN_NS)) == 1  # may be pushed again
+    assert new_blobs().handle(pushed, T0) == []  # this node does not have the blob
 
 
 def test_pushes_are_bounded_in_a_second() -> None:
@@ -174,7 +194,8 @@ def test_pushes_are_bounded_in_a_second() -> None:
 
 def test_a_large_blob_is_not_pushed() -> None:
     store = MemoryBlobStore()
-    small, large = store.put(DATA), store.put(bytes(PUSHED_BYTES_MAX + 1))
+    small = store.put(DATA)
+    large = store.put(bytes(PUSHED_BYTES_MAX + 1))
     reads = [
         ReadBlob(PacketId("p"), cid, 0, PUSHED_BYTES_MAX, OTHER, SECOND, whole=True)
         for cid in (large, small, cid_of(b"gone"))

@@ -1,4 +1,4 @@
-"""Nodes that request pieces are served in turn, no faster than the mesh accepts them."""
+"""Tests that pieces are served round-robin, and no faster than the first hop acknowledges them."""
 
 from __future__ import annotations
 
@@ -15,8 +15,22 @@ from protocols.cid import cid_of
 from protocols.types import SECOND, Cid, NodeId, PacketId
 
 T0 = 1_000 * SECOND
-ME, FIRST, OTHER = NodeId("me"), NodeId("one"), NodeId("other")
-CID, CID_2 = cid_of(b"1"), cid_of(b"2")
+"""Mission time at which each test starts."""
+
+ME = NodeId("me")
+"""Id of the serving node under test."""
+
+FIRST = NodeId("one")
+"""Id of the first node that requests pieces."""
+
+OTHER = NodeId("other")
+"""Id of the second node that requests pieces."""
+
+CID = cid_of(b"1")
+"""Content id of the first requested blob."""
+
+CID_2 = cid_of(b"2")
+"""Content id of the second requested blob."""
 
 
 def machine() -> Blobs:
@@ -99,7 +113,7 @@ def test_a_piece_that_waits_is_not_queued_twice_and_queues_are_bounded(
     blobs = machine()
     request(blobs, 3)
     request(blobs, 3)
-    assert len(blobs._server._queues[FIRST]) == 3  # the first, requested again, and the two
+    assert len(blobs._server._queues[FIRST]) == 3  # piece 0 again, then pieces 1 and 2
     request(blobs, 8, first=10)
     assert len(blobs._server._queues[FIRST]) == 3
     request(blobs, 1, OTHER)

@@ -1,4 +1,4 @@
-"""A busy node sends several payloads in one packet, and loses none of them."""
+"""Tests that an overloaded node batches payloads into one packet without losing any."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ from protocols.types import MILLISECOND, SECOND, NodeId, PacketId
 from tests.forwarding.test_forwarder import LINE, T0, A, B, C, ForwarderHarness, to
 
 LATE_NS = 2 * SECOND
+"""Acknowledgement delay that makes the node under test consider itself overloaded."""
+
 WAIT_NS = HOPS * LATE_NS // WAKES // SLACK_SHARE
+"""Batching interval that results from one acknowledgement that is `LATE_NS` late."""
 
 
 def busy() -> LocalHealth:
@@ -60,15 +63,15 @@ def test_a_slow_node_batches_payloads_for_one_destination() -> None:
     batcher = PayloadBatcher(A, busy(), 1)
     assert batcher.add(payload(0), 0, T0) == [
         payload(0)
-    ]  # nothing was sent lately: no need to wait
+    ]  # nothing was sent recently, so it is not delayed
     assert [batcher.add(payload(n), 0, T0 + n) for n in (1, 2)] == [[], []]
     assert batcher.add(payload(3, to=B), 0, T0 + 3) == [payload(3, to=B)]
     assert batcher.next_deadline() == T0 + WAIT_NS
     (parcel,) = batcher.flush_due(T0 + WAIT_NS)
     assert parts(parcel) == ["n1", "n2"]
-    assert T0 + WAIT_NS + parcel.lifetime_ns == T0 + 1 + 30 * SECOND  # as the first that expires
+    assert T0 + WAIT_NS + parcel.lifetime_ns == T0 + 1 + 30 * SECOND  # earliest expiry
     assert batcher.add(payload(4), 0, T0 + WAIT_NS + 1) == []
-    assert batcher.flush_due(T0 + 2 * WAIT_NS)[0].packet == "n4"  # alone it goes as it is
+    assert batcher.flush_due(T0 + 2 * WAIT_NS)[0].packet == "n4"  # a lone payload is not wrapped
 
 
 def test_many_packets_in_custody_cause_batching_too() -> None:
@@ -123,7 +126,7 @@ def test_each_part_is_accepted_lost_and_delivered_like_a_packet_of_its_own() -> 
     assert batcher.on_lost(lost) == [
         PayloadLost(PacketId(name), "job", C, "expired", B) for name in ("n1", "n2")
     ]
-    assert batcher.on_lost(lost) == [lost]  # reported once
+    assert batcher.on_lost(lost) == [lost]  # the parts are reported only once
     fields = (offer.packet, A, C, offer.port)
     arrived = PayloadBatcher.unpack(Packet(*fields, offer.payload, T0, T0 + SECOND, 64))
     assert arrived == [

@@ -1,4 +1,6 @@
-"""A node without a link dials its bootstrap nodes, and drops them when planned links are up."""
+"""Tests that a node without links dials bootstrap nodes and drops them once planned links
+are up.
+"""
 
 from __future__ import annotations
 
@@ -35,8 +37,15 @@ from sim.engine.identity import modelled_signer
 from tests.trust.trust_policies import open_trust
 
 T0 = 1_000 * HOUR
-ME, A, B = NodeId("me"), NodeId("A"), NodeId("B")
+"""Mission time at which each test starts."""
+
+ME = NodeId("me")
+"""Id of the node under test."""
+
+A = NodeId("A")
+B = NodeId("B")
 L1 = LinkId(1)
+"""Id of the link that the tests open."""
 
 
 def new_bootstrap(
@@ -48,7 +57,7 @@ def new_bootstrap(
 
 
 def saved_row(node: NodeId, at: int) -> tuple[str, bytes]:
-    """The row of a neighbour that an earlier process saved."""
+    """Return the stored row in which an earlier run saved a neighbour's presence."""
     statement = Statement(node, 1, at, 24 * HOUR, Presence(node, "", (f"/at/{node}",)))
     return f"{SAVED_ROW}{node}", msgspec.msgpack.encode(sign(statement, modelled_signer(node)))
 
@@ -91,7 +100,7 @@ def test_bootstrap_nodes_are_dialled_in_groups() -> None:
 
 
 def test_saved_addresses_are_used_after_their_statements_expired() -> None:
-    """The presence has long expired: the node at the address must prove its identity by its key."""
+    """An expired address is safe to dial, because the node there must still prove its identity."""
     bootstrap = new_bootstrap(rows=(saved_row(A, T0 - 72 * HOUR),))
     assert bootstrap.next_deadline() == T0 + FORMER_AFTER_NS
     assert bootstrap.handle(TimerFired(), T0 + FORMER_AFTER_NS) == [
@@ -103,7 +112,7 @@ def test_bootstrap_addresses_survive_a_restart_until_removed() -> None:
     bootstrap = new_bootstrap()
     (row,) = bootstrap.handle(BootstrapAddressChanged(A, "/at/A"), T0)
     assert row == Persist(BOOTSTRAP_ROW + A, b"/at/A")
-    assert bootstrap.next_deadline() == T0  # at once, since it is alone
+    assert bootstrap.next_deadline() == T0  # dials immediately, because it has no link
     restarted = new_bootstrap(rows=((row.key, row.value or b""),))
     assert restarted.view() == ((A, "/at/A"),)
     assert restarted.handle(BootstrapAddressChanged(A, "", wanted=False), T0) == [

@@ -1,4 +1,4 @@
-"""The dialled end of a standing link dials back, and tells a restart from a copy."""
+"""Tests of dialling back lost standing links, and of telling a restart from a duplicate key."""
 
 from __future__ import annotations
 
@@ -24,9 +24,10 @@ from tests.forwarding.test_neighbours import FINISH, L1, L2, A, B, NeighboursHar
 from tests.trust.trust_policies import open_trust
 
 NOW = 4 * FINISH
-"""After the plan."""
+"""A time after the last planned contact, so that only standing links exist."""
 
 ROW = ("caller/A", b"/at/A")
+"""The stored (key, value) row that holds the address of caller A."""
 
 
 def node_b(*rows: tuple[str, bytes]) -> NeighboursHarness:

@@ -1,4 +1,4 @@
-"""Durable custody: the row that a relay writes before it sends Accepted, and its end."""
+"""Tests that a relay stores a durable packet before acknowledging it, and later deletes it."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from protocols.forward import Accepted, Hop, Packet
 from protocols.types import SECOND
 
 ROW = "custody/p/2"
+"""Key of the row in which the first relay stores the test packet."""
 
 
 def durable() -> Packet:

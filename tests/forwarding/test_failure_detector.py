@@ -1,4 +1,6 @@
-"""Silence is noticed within two heartbeats and a round trip; lost frames alone are no silence."""
+"""Tests that a dead link is detected in two heartbeat intervals and a round trip, but a lossy one
+is kept.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +20,27 @@ from meshd.routing.local_health import NEAR, PROMPT_NS, WAKES, LocalHealth
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId
 
 T0 = 1_000 * SECOND
-L1, L2 = LinkId(1), LinkId(2)
+"""Mission time at which each test starts."""
+
+L1 = LinkId(1)
+"""Id of the first monitored link."""
+
+L2 = LinkId(2)
+"""Id of the second monitored link."""
+
 DIALLED = HandshakeResult(dialled=True, delay_ns=5 * MILLISECOND)
+"""Handshake result at the end that dialled a link with a 5 ms delay."""
+
 ACCEPTED = HandshakeResult(dialled=False, delay_ns=5 * MILLISECOND)
+"""Handshake result at the end that accepted a link with a 5 ms delay."""
 
 
 def until_silent(detector: FailureDetector, late_ns: Duration = 0) -> tuple[list[Instant], Instant]:
-    """Poll at each deadline, or so much later: the times of its heartbeats, and of its verdict."""
+    """Poll the detector `late_ns` after each of its deadlines until it declares a link dead.
+
+    Returns:
+        The times of the heartbeats, and the time at which the link was declared dead.
+    """
     heartbeats = []
     while True:
         at = detector.next_deadline()
@@ -88,11 +104,12 @@ def test_an_answer_measures_the_delay() -> None:
 
 @given(st.integers(0, 10**9), st.floats(0, 0.01), st.integers(1, 200))
 def test_two_ends_keep_a_link_that_loses_frames(seed: int, loss: float, light_ms: int) -> None:
-    """Both ends under one seed's losses, for ten minutes without other traffic.
+    """Both ends keep an otherwise idle link for ten minutes under seeded random frame loss.
 
-    They lose one frame in 100 at most, as HEARTBEATS says: at one in 20, a link in 300 would fail.
+    The loss rate is at most 1%, which `HEARTBEATS` is sized for. At 5%, one link in 300 would fail.
     """
-    rng, light = Random(seed), light_ms * MILLISECOND
+    rng = Random(seed)
+    light = light_ms * MILLISECOND
     ends = (
         FailureDetector(HEARTBEAT_NS, LocalHealth()),
         FailureDetector(HEARTBEAT_NS, LocalHealth()),
@@ -128,10 +145,8 @@ def test_a_suspended_node_does_not_count_its_pause_as_silence() -> None:
 
 
 def test_a_slow_node_gives_up_later() -> None:
-    slow, quick = (
-        FailureDetector(HEARTBEAT_NS, LocalHealth()),
-        FailureDetector(HEARTBEAT_NS, LocalHealth()),
-    )
+    slow = FailureDetector(HEARTBEAT_NS, LocalHealth())
+    quick = FailureDetector(HEARTBEAT_NS, LocalHealth())
     for detector in (slow, quick):
         detector.begin(L1, T0, DIALLED)
     assert until_silent(slow, 300 * MILLISECOND)[1] > until_silent(quick)[1] + SECOND

@@ -1,4 +1,4 @@
-"""Custody: which node keeps a packet, until when, and the report to its source without a route."""
+"""Tests of custody transfer: which node holds a packet, for how long, and how loss is reported."""
 
 from __future__ import annotations
 
@@ -44,24 +44,36 @@ from sim.engine.identity import modelled_authenticator
 from tests.trust.trust_policies import open_trust
 
 T0 = 1_000 * SECOND
+"""Mission time at which each test starts."""
+
 END = T0 + 600 * SECOND
-A, B, C, D = (NodeId(letter) for letter in "ABCD")
+"""Mission time at which the planned contacts end."""
+
+A = NodeId("A")
+B = NodeId("B")
+C = NodeId("C")
+D = NodeId("D")
 NODES = (A, B, C, D)
+"""The node ids in the order of their site indices."""
+
 P = PacketId("p")
 LINE = [(0, 1, T0, END), (1, 2, T0, END), (2, 3, T0, END)]
+"""Contacts (site, site, begin, end) that connect the nodes in a line: A - B - C - D."""
+
 SENDING_NS = 2
-"""Two bytes at 10 Gb/s, rounded up."""
+"""Transmission time of the 2-byte test payload at 10 Gb/s, rounded up."""
 
 DIAMOND = [(0, 1, T0, END), (0, 2, T0, END), (1, 3, T0, END), (2, 3, T0, END)]
+"""Contacts (site, site, begin, end) that connect A to D through both B and C."""
 
 
 def light(a: int, b: int, at: int) -> int:
-    """Paths over B are shorter than paths over C."""
+    """Return the light time between two sites, chosen so that paths via B beat paths via C."""
     return (10 + 5 * (2 in (a, b))) * MILLISECOND
 
 
 class ForwarderHarness:
-    """The forwarder of one node with the router and the neighbours that it uses."""
+    """One node's `Forwarder`, together with the `Router` and `Neighbours` that it depends on."""
 
     def __init__(self, me: NodeId, contacts: list[tuple[int, int, int, int]]) -> None:
         plan = plan_from_contacts(("satellite",) * 4, contacts, light, (T0, END))
@@ -162,7 +174,9 @@ def test_packet_is_delivered_once_whatever_path_it_takes() -> None:
     harness = ForwarderHarness(C, LINE)
     harness.link(B)
     harness.link(D)
-    first, again, other = packet(hops=(A, B)), packet(hops=(A, B)), packet(hops=(A, B, D))
+    first = packet(hops=(A, B))
+    again = packet(hops=(A, B))
+    other = packet(hops=(A, B, D))
     assert harness.get(B, first) == [to(B, Accepted(P, 2)), arrived(A, A, B, C)]
     assert harness.get(B, again) == [to(B, Accepted(P, 2))]
     assert harness.get(D, other) == [to(D, Accepted(P, 3))]
@@ -201,7 +215,7 @@ def test_a_refused_packet_takes_another_path_and_names_the_dead_link() -> None:
     harness.link(B)
     harness.link(C)
     harness.offer(D)
-    assert harness.get(C, Refused(P, 1, "store-full")) == []  # C was not asked
+    assert harness.get(C, Refused(P, 1, "store-full")) == []  # the packet was not sent to C
     effects = harness.get(B, Refused(P, 1, "store-full"))
     assert effects == [to(C, packet(to=D, dead=((A, B),)))]
 
@@ -218,11 +232,13 @@ def test_a_silent_neighbour_gets_the_packet_three_times_and_is_then_avoided() ->
 
 
 def test_a_slow_neighbour_gets_more_time() -> None:
-    """Packets that are sent again slow a busy computer further."""
+    """The timeout must adapt, because retransmissions would slow an overloaded neighbour
+    further.
+    """
     harness = ForwarderHarness(A, LINE)
     harness.link(B)
     harness.offer(C)
-    assert harness.wake()[1] == [to(B, packet())]  # once more, before it has accepted
+    assert harness.wake()[1] == [to(B, packet())]  # retransmitted before B acknowledges
     harness.get(B, Accepted(P, 1), T0 + 5 * SECOND)
     later = T0 + 6 * SECOND
     harness.offer(C, now=later, id="next")
@@ -230,7 +246,7 @@ def test_a_slow_neighbour_gets_more_time() -> None:
     assert harness.wake()[0] == later + light + 2 * (5 * SECOND - light)
     harness.hear(LinkLost(LinkId(1), B, False, "peer-closed"), later)
     harness.hear(LinkReady(LinkId(1), B, True, 0), later)
-    assert harness.wake()[0] < later + 5 * SECOND  # it may be another computer by now
+    assert harness.wake()[0] < later + 5 * SECOND  # a new link resets the delay estimate
 
 
 def test_when_every_path_is_dead_all_are_tried_again() -> None:
@@ -245,7 +261,7 @@ def test_when_every_path_is_dead_all_are_tried_again() -> None:
 
 
 def test_a_dead_path_is_tried_again_long_before_a_later_contact() -> None:
-    """Otherwise it would wait minutes for another path when the first has recovered."""
+    """A packet must not wait minutes for a later contact when its original path has recovered."""
     harness = ForwarderHarness(A, [*LINE, (0, 2, T0 + 50 * SECOND, END)])
     harness.link(B)
     harness.offer(C)
@@ -254,7 +270,7 @@ def test_a_dead_path_is_tried_again_long_before_a_later_contact() -> None:
     again = harness.get(B, packet(hops=(A, B)))  # B sends it back
     assert again == [to(B, Accepted(P, 2))]
     harness.get(B, Accepted(P, 1))
-    assert harness.wake()[0] == T0 + 4 * LINK_NEWS_NS  # twice as long each time
+    assert harness.wake()[0] == T0 + 4 * LINK_NEWS_NS  # the delay doubles with each visit
 
 
 def test_new_routes_move_waiting_packets() -> None:
@@ -263,7 +279,7 @@ def test_new_routes_move_waiting_packets() -> None:
     plan = plan_from_contacts(("satellite",) * 4, LINE, light, (T0, END))
     harness.router.handle(PlanLoaded(plan), T0)
     harness.link(B)
-    assert harness.hear(RoutesChanged()) == []  # sent when the link came
+    assert harness.hear(RoutesChanged()) == []  # already sent when the link came up
     assert harness.forwarder.view()[0].sent_to == B
 
 
@@ -338,7 +354,7 @@ def test_flight_to_a_neighbour_is_bounded(monkeypatch: pytest.MonkeyPatch) -> No
     harness = ForwarderHarness(A, LINE)
     harness.link(B)
     sent = [len(harness.offer(C, id=f"q{i}")) for i in range(4)]
-    assert sent == [1, 1, 0, 0]  # two of two bytes each are on their way, two wait behind them
+    assert sent == [1, 1, 0, 0]  # two 2-byte packets fill the window, and the other two wait
     (third,) = harness.get(B, Accepted(PacketId("q0"), 1))
     assert isinstance(third, SendFrame)
     assert harness.held == ["q1", "q2", "q3"]
@@ -433,7 +449,9 @@ def test_packet_of_an_id_in_custody_does_not_replace_it() -> None:
 
 
 def test_a_draining_node_hands_over_its_packets_and_relays_no_more() -> None:
-    """A waits for its contact with D; C has one with D sooner than B."""
+    """A holds a packet for its own contact with D, and C has a contact with D earlier
+    than B does.
+    """
     later = [(1, 3, T0 + 50 * SECOND, END), (2, 3, T0 + 20 * SECOND, END)]
     harness = ForwarderHarness(
         A, [(0, 1, T0, END), (0, 2, T0, END), (0, 3, T0 + 5 * SECOND, END), *later]

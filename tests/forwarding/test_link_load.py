@@ -1,4 +1,4 @@
-"""Packets announce the transfers that follow them, and measure the queues on their path."""
+"""Tests that packets announce upcoming transfers and measure the queues along their path."""
 
 from __future__ import annotations
 
@@ -14,18 +14,20 @@ from protocols.types import SECOND, NodeId
 from tests.forwarding.test_forwarder import LINE, T0, A, B, C, D, ForwarderHarness
 
 GIGABYTE = 10**9
+"""Number of bytes in a decimal gigabyte."""
+
 GIGABYTE_NS = 8 * SECOND // 10
-"""Over a link of the plan's 10 Gb/s."""
+"""Time to transmit one gigabyte at the test plan's link rate of 10 Gb/s."""
 
 
 def sent(effects: list[Effect]) -> Packet:
-    """The packet among frames."""
+    """Return the packet that is sent by one of the given effects."""
     frames = [protocols.LINK.decode(e.frame) for e in effects if isinstance(e, SendFrame)]
     return next(frame for frame in frames if isinstance(frame, Packet))
 
 
 def chain() -> tuple[ForwarderHarness, ForwarderHarness, ForwarderHarness]:
-    """A, B and C of a row, each linked to the next."""
+    """Return harnesses for the nodes A, B and C, linked in a line."""
     harnesses = ForwarderHarness(A, LINE), ForwarderHarness(B, LINE), ForwarderHarness(C, LINE)
     for harness, node in zip(harnesses, (B, C, D), strict=True):
         harness.link(node)
@@ -35,7 +37,7 @@ def chain() -> tuple[ForwarderHarness, ForwarderHarness, ForwarderHarness]:
 def measured_queue_ns(
     harnesses: tuple[ForwarderHarness, ...], to: NodeId, size_bytes: int | None, name: str
 ) -> int:
-    """The longest queue that a packet meets on its path from the first node to the last."""
+    """Send a packet from the first node to the last, and return the longest queue that it met."""
     packet = sent(harnesses[0].offer(to, id=name, haul_bytes=size_bytes))
     for previous, harness in pairwise(harnesses):
         effects = harness.get(previous.me, packet)
@@ -49,7 +51,7 @@ def measured_queue_ns(
 def test_a_query_measures_the_fullest_link_and_adds_no_load() -> None:
     a, b, c = chain()
     assert measured_queue_ns((a, b, c), C, 0, "1") == 0
-    measured_queue_ns((b, c), C, 2 * GIGABYTE, "2")  # another transfer, over the second link alone
+    measured_queue_ns((b, c), C, 2 * GIGABYTE, "2")  # another transfer, on the second link only
     assert (
         measured_queue_ns((a, b, c), C, 0, "3")
         == measured_queue_ns((a, b, c), C, 0, "4")
@@ -62,7 +64,7 @@ def test_an_announced_transfer_counts_once_on_every_link() -> None:
     a, b, c = chain()
     measured_queue_ns((a, b, c), C, GIGABYTE, "1")
     assert a.router.link_load.queue_ns(B, T0) == b.router.link_load.queue_ns(C, T0) == GIGABYTE_NS
-    _, repeated = a.wake()  # not accepted, it is sent once more
+    _, repeated = a.wake()  # unacknowledged, so it is retransmitted
     assert sent(repeated).id == "1"
     assert a.router.link_load.queue_ns(B, T0) == GIGABYTE_NS
     assert a.router.link_load.queue_ns(B, T0 + GIGABYTE_NS // 4) == GIGABYTE_NS * 3 // 4

@@ -1,4 +1,4 @@
-"""Links follow the plan, and a link carries messages only after its handshake."""
+"""Tests that links follow the contact plan and carry messages only after their handshake."""
 
 from __future__ import annotations
 
@@ -39,16 +39,29 @@ from protocols.types import MILLISECOND, SECOND, LinkId, NodeId, PacketId
 from tests.trust.trust_policies import open_trust
 
 T0 = 1_000 * SECOND
-BEGIN, FINISH = T0 + 10 * SECOND, T0 + 100 * SECOND
-A, B = NodeId("A"), NodeId("B")
-L1, L2 = LinkId(1), LinkId(2)
+"""Mission time at which each test starts."""
+
+BEGIN = T0 + 10 * SECOND
+"""Start time of the planned contact between A and B."""
+
+FINISH = T0 + 100 * SECOND
+"""End time of the planned contact between A and B."""
+
+A = NodeId("A")
+B = NodeId("B")
+L1 = LinkId(1)
+"""Id of the first link that a test opens."""
+
+L2 = LinkId(2)
+"""Id of the second link that a test opens."""
 
 
 class NeighboursHarness:
-    """One node's neighbours, under a plan with one contact between A and B."""
+    """One node's `Neighbours` state machine, with a plan that has one contact between A and B."""
 
     def __init__(self, me: NodeId, begin: int = BEGIN, next_begin: int = FINISH) -> None:
-        self.me, self.other = me, B if me == A else A
+        self.me = me
+        self.other = B if me == A else A
         self.router = Router(me)
         self.neighbours = Neighbours(me, me, self.router, open_trust(me))
         contacts = [(0, 1, begin, FINISH)]
@@ -98,7 +111,9 @@ def test_lower_node_dials_when_the_contact_begins() -> None:
 
 
 def test_higher_node_waits_and_then_dials_too() -> None:
-    """The lower node may have barred it, for a certificate that was renewed since."""
+    """The lower node may be refusing to dial because of a certificate that has since been
+    renewed.
+    """
     harness = NeighboursHarness(B)
     assert harness.wake() == (BEGIN, [])
     missed = LinkLost(None, A, False, "not-dialled")
@@ -146,15 +161,13 @@ def test_wrong_hello_closes_the_link(changes: dict[str, object], code: str) -> N
 
 
 def test_a_hello_of_version_1_is_refused_with_an_explanation() -> None:
-    """The first vector of the specification as it was in version 1."""
+    """The frame is the first test vector from version 1 of the protocol specification."""
     old = bytes.fromhex(
         "99a568656c6c6f01d934313244334b6f6f574134586f70314a6154334d487877594d6b436570597376346950"
         "566f704d5877437a35694859644266655342a3616461a433663261a677616c6b6572c2cf1886999c36a1800000"
     )
-    harness, ada = (
-        NeighboursHarness(A),
-        NodeId("12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB"),
-    )
+    harness = NeighboursHarness(A)
+    ada = NodeId("12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB")
     harness.neighbours.handle(LinkUp(L1, ada, True), BEGIN)
     note, close = harness.neighbours.handle(FrameReceived(L1, old), BEGIN)
     assert isinstance(note, Note) and note.code == "version-mismatch"
@@ -190,7 +203,7 @@ def test_refusals_are_bounded() -> None:
 
 
 def test_a_later_minor_version_links_with_this_one() -> None:
-    """Its hello has fields and features that this version does not know."""
+    """A hello with fields and features unknown to this version still completes the handshake."""
     harness = NeighboursHarness(A)
     harness.neighbours.handle(LinkUp(L1, B, True), BEGIN)
     fields = ["hello", VERSION, B, "", "", "", False, BEGIN, BEGIN, None, ["bye", "x"], "more", 7]
@@ -206,7 +219,7 @@ def test_message_before_hello_closes_the_link() -> None:
     note, close = harness.neighbours.handle(FrameReceived(L1, frame), BEGIN)
     assert isinstance(note, Note) and note.code == "no-hello"
     assert close == CloseLink(L1, "no-hello")
-    assert harness.neighbours.handle(FrameReceived(L1, frame), BEGIN) == []  # late: it is closed
+    assert harness.neighbours.handle(FrameReceived(L1, frame), BEGIN) == []  # the link is closed
 
 
 def test_message_after_hello_is_passed_on_and_a_broken_one_closes() -> None:
@@ -246,10 +259,10 @@ def test_back_off_doubles_and_is_bounded() -> None:
 
 
 def test_the_back_off_scales_with_the_speed_of_the_clock() -> None:
-    """At 60 times the speed, half a real second is half a minute of mission time."""
+    """A 0.5 s backoff lasts 30 s of mission time if the clock runs at 60 times real time."""
     retries = DialBackoff(pace=60)
     for wait in (30, 60, 120, 240, 480, 480):
-        retries.failed(B, T0, barred=False)
+        retries.failed(B, T0, excluded=False)
         assert retries.is_waiting(B, T0 + wait * SECOND - 1)
         assert not retries.is_waiting(B, T0 + wait * SECOND)
 
@@ -265,7 +278,7 @@ def test_unanswered_dial_fails_after_fifteen_seconds_and_is_made_again_at_once()
 def test_the_time_of_a_hanging_dial_counts_as_waiting() -> None:
     harness = NeighboursHarness(A)
     at, _ = harness.wake()
-    for _ in range(8):  # by then the waits are 8 s long
+    for _ in range(8):  # enough failures for the backoff to reach its 8 s cap
         at += 10 * SECOND
         effects = harness.neighbours.handle(LinkFailed(B, "dial-timeout"), at)
         assert effects[-1] == OpenLink(B, ("/at/B",))
@@ -360,8 +373,9 @@ def test_failure_of_an_unwanted_dial_does_not_spin() -> None:
 
 
 def test_a_standing_link_keeps_its_good_address_and_learns_a_new_one() -> None:
-    """`connect` with a wrong address does not replace the one that works, and a peer that has moved
-    is dialled at the address that gossip has.
+    """A wrong address given to `connect` does not replace a working one.
+
+    A peer that has moved is dialled at the address learned through gossip.
     """
     harness = NeighboursHarness(B)
     harness.neighbours.handle(StandingLinkRequested(A, "/good"), T0)

@@ -1,4 +1,4 @@
-"""A packet is delivered only if the node that it names as its source has sent it."""
+"""Tests that a packet is delivered only if it really comes from the node named as its source."""
 
 from __future__ import annotations
 
@@ -27,8 +27,9 @@ from tests.forwarding.test_forwarder import (
 
 
 def forgeries() -> list[Packet]:
-    """Packets that A may forge from those to B, those to C or its own, so that B acts on them."""
-    foreign, own = packet(C, B, (C, A)), packet(B, C, (B, A))
+    """Return packets that relay A could forge for B, by altering or re-signing genuine ones."""
+    foreign = packet(C, B, (C, A))
+    own = packet(B, C, (B, A))
     changed = dict(id="q", source=D, port="job", payload=b"ho", sent_at=T0 + 1, expires_at=END)
     changed |= dict(hop_limit=63, durable=True, priority=Priority.CONTROL)
     return [
@@ -47,7 +48,7 @@ def forgeries() -> list[Packet]:
 
 @pytest.mark.parametrize("forged", forgeries())
 def test_a_packet_that_its_source_did_not_send_is_dropped(forged: Packet) -> None:
-    """Its relay is not blamed, and the genuine packet still arrives after it."""
+    """The relay of a forged packet is not penalised, and the genuine packet is still delivered."""
     harness = ForwarderHarness(B, LINE)
     harness.link(A)
     fields = {"packet": forged.id, "source": forged.source, "port": forged.port, "via": A}
@@ -58,7 +59,7 @@ def test_a_packet_that_its_source_did_not_send_is_dropped(forged: Packet) -> Non
 
 
 def test_packets_for_other_nodes_are_relayed_unverified() -> None:
-    """Only the two ends can verify them."""
+    """Only a packet's source and destination have the key to verify it."""
     harness = ForwarderHarness(B, LINE)
     harness.link(A)
     harness.get(A, msgspec.structs.replace(packet(), mac=b""))
@@ -66,9 +67,9 @@ def test_packets_for_other_nodes_are_relayed_unverified() -> None:
 
 
 def test_an_expired_packet_is_not_delivered() -> None:
-    """Otherwise a relay could deliver it again long after."""
+    """Delivering expired packets would let a relay replay a packet at any later time."""
     harness = ForwarderHarness(C, LINE)
     harness.link(B)
     effects = harness.get(B, packet(A, C, (A, B)), now=T0 + 60 * SECOND)
     assert not any(isinstance(effect, PayloadArrived) for effect in effects)
-    assert harness.held == ["p!"]  # the report
+    assert harness.held == ["p!"]  # only the loss report is held

@@ -1,4 +1,4 @@
-"""Priorities: bulk makes way, and waits where there is no room for it."""
+"""Tests that bulk packets yield to other priorities and wait when the next hop has no room."""
 
 from __future__ import annotations
 
@@ -32,12 +32,12 @@ def test_bulk_crowds_out_nothing_but_bulk(monkeypatch: pytest.MonkeyPatch) -> No
     harness = ForwarderHarness(A, LINE)
     harness.link(B)
     bulk = [len(harness.offer(C, id=f"q{i}", priority=Priority.BULK)) for i in range(12)]
-    assert bulk == [1] * 10 + [0, 0]  # 2 bytes each, in four times the window
+    assert bulk == [1] * 10 + [0, 0]  # 2 bytes each, and the bulk window is four times as large
     (sent,) = harness.offer(C)
     assert sent == to(B, packet())
-    assert harness.get(B, Accepted(P, 1)) == []  # makes no room for bulk
+    assert harness.get(B, Accepted(P, 1)) == []  # does not free the bulk window
     accepted, next_bulk = harness.get(B, Accepted(PacketId("q0"), 1))
-    assert accepted == PayloadAccepted(PacketId("q0"))  # the source of bulk may offer more
+    assert accepted == PayloadAccepted(PacketId("q0"))  # the bulk sender may now offer more
     assert isinstance(next_bulk, SendFrame) and next_bulk.priority is Priority.BULK
 
 

@@ -1,4 +1,4 @@
-"""Equivocation: an author signs two statements under one number, and all nodes keep the same."""
+"""Tests that all nodes agree when an author signs two statements with one sequence number."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.gossip.test_gossip import (
 
 
 def test_of_two_statements_under_one_number_all_keep_the_same() -> None:
-    """A lying author may send different statements to different nodes."""
+    """Nodes converge even if a dishonest author sends each of them a different statement."""
     signed = [record(C, 5, "here"), record(C, 5, "there"), record(C, 5, "later", at=T0 + SECOND)]
     for order in permutations(signed):
         machine = gossip(A)
@@ -44,8 +44,9 @@ def test_of_two_statements_under_one_number_all_keep_the_same() -> None:
 @settings(max_examples=60, deadline=None)
 @given(st.data())
 def test_an_equivocating_author_splits_no_mesh(data: st.DataObject) -> None:
-    """Whatever it sent to which node under one number, and however the mesh was split since: when
-    all nodes are joined again, in any order, all hold the same.
+    """All nodes hold the same statement once they are reconnected, in any order.
+
+    This holds whichever version each node received and however the mesh was partitioned.
     """
     nodes = [NodeId(f"n{number}") for number in range(data.draw(st.integers(2, 5)))]
     machines = {node: gossip(node) for node in nodes}
@@ -61,10 +62,11 @@ def test_an_equivocating_author_splits_no_mesh(data: st.DataObject) -> None:
 
 
 def test_a_losing_statement_is_answered_with_the_winning_one() -> None:
-    """The answer goes out at once, and the equivocation is noted if both statements are signed."""
+    """The winner is sent back promptly, and equivocation is noted if both signatures are valid."""
     machine = gossip(A)
     machine.handle(LinkReady(LINK, B, True, 0), T0)
-    losing, winning = record(Z, 5, "here"), record(Z, 5, "there")
+    losing = record(Z, 5, "here")
+    winning = record(Z, 5, "there")
     give(machine, winning, sender=C)
     machine.handle(TimerFired(), T0 + RELAY_NS)
     assert give(machine, losing) == [Note("equivocation", {"author": Z, "via": B})]

@@ -1,4 +1,4 @@
-"""The newest valid statement of each author, and no other, reaches every node."""
+"""Tests that gossip brings each author's newest valid statement, and no other, to every node."""
 
 from __future__ import annotations
 
@@ -48,8 +48,13 @@ from sim.engine.identity import modelled_signer, modelled_verifier
 from tests.trust.trust_policies import open_trust
 
 T0 = 1_000 * SECOND
-A, B, C = (NodeId(letter) for letter in "ABC")
+"""Mission time at which each test starts."""
+
+A = NodeId("A")
+B = NodeId("B")
+C = NodeId("C")
 LINK = LinkId(1)
+"""Id of the link between the two nodes under test."""
 
 
 def gossip(me: NodeId, rows: tuple[tuple[str, bytes], ...] = ()) -> Gossip:
@@ -79,7 +84,7 @@ def known(machine: Gossip) -> dict[NodeId, int]:
 def settle(
     left: Gossip, right: Gossip, now: int, rounds: int = 100, traffic: list[int] | None = None
 ) -> int:
-    """Exchange frames between two nodes, with their timers, until neither sends any more."""
+    """Link two nodes, and exchange their frames and fire their timers until both are quiet."""
     names = {id(m): m._me for m in (left, right)}
     effects = {
         id(m): m.handle(LinkReady(LINK, peer._me, True, 0), now)
@@ -129,17 +134,18 @@ def test_newer_statement_is_accepted_and_stale_ones_are_not() -> None:
 
 
 def sent(effects: list[Effect]) -> list[tuple[LinkId, object]]:
-    """The messages that are sent, with their links."""
+    """Return the messages that the effects send, each with its link."""
     frames = [effect for effect in effects if isinstance(effect, SendFrame)]
     return [(frame.link, protocols.LINK.decode(frame.frame)) for frame in frames]
 
 
 Z = NodeId("Z")
 TAG = tag_of(Z, "presence")
+"""Tag of the presence statement of node Z."""
 
 
 def test_news_is_relayed_to_other_neighbours_alone() -> None:
-    """It is announced, and sent on request."""
+    """A relayed statement is first announced, and is sent in full only on request."""
     machine = gossip(A)
     machine.handle(LinkReady(LINK, B, True, 0), T0)
     machine.handle(LinkReady(LinkId(2), C, True, 0), T0)
@@ -168,7 +174,8 @@ def test_a_node_that_gets_no_answer_stops_asking() -> None:
     machine = gossip(A)
     machine.handle(LinkReady(LINK, B, True, 0), T0)
     effects = machine.handle(MessageReceived(LINK, B, Have((Held(TAG, 1),))), T0)
-    now, requests = T0, 0
+    now = T0
+    requests = 0
     while now < T0 + 4 * SECOND:
         requests += sum(isinstance(message, Ask) for _, message in sent(effects))
         now += 100 * MILLISECOND
@@ -254,12 +261,13 @@ def test_a_newer_beacon_without_hops_left_replaces_an_older_one() -> None:
 
 
 def test_a_beacon_that_equals_the_presence_is_not_published() -> None:
-    idle, busy = Beacon(1, 0, 0, 0, 1.0, ()), Beacon(1, 1, 0, 0, 1.0, ())
+    idle = Beacon(1, 0, 0, 0, 1.0, ())
+    busy = Beacon(1, 1, 0, 0, 1.0, ())
     machine = gossip(A)
     machine.handle(Publish(Presence("a", "", (), idle), HOUR), T0)
     assert machine.handle(Publish(idle, 30 * SECOND), T0) == [StatementAccepted(A, idle, T0)]
     assert known(machine) == {A: 1}
-    for number, beacon in ((2, busy), (3, idle)):  # idle again, it must publish that
+    for number, beacon in ((2, busy), (3, idle)):  # the return to idle must be published too
         machine.handle(Publish(beacon, 30 * SECOND), T0)
         assert {s.sequence for s in machine.view()} == {1, number}
 
@@ -275,7 +283,8 @@ def test_forged_record_closes_the_link() -> None:
 
 
 def test_a_forged_answer_does_not_end_a_request() -> None:
-    machine, forged = gossip(A), Record(record(Z, 9).statement, b"forged")
+    machine = gossip(A)
+    forged = Record(record(Z, 9).statement, b"forged")
     for link, node in ((1, B), (2, C)):
         machine.handle(LinkReady(LinkId(link), node, True, 0), T0)
         machine.handle(MessageReceived(LinkId(link), node, Have((Held(TAG, 9),))), T0)
@@ -365,14 +374,15 @@ def test_own_statement_is_published_again_at_half_its_life() -> None:
 
 
 def test_a_beacon_is_not_published_again_at_half_its_life() -> None:
-    """Its publisher decides how often it is sent: seldom on a slow computer."""
+    """The publisher of beacons sets their rate, so that it can send fewer when overloaded."""
     machine = gossip(A)
     machine.handle(Publish(Beacon(1, 1, 0, SECOND, 1.0, ("onnx",)), 30 * SECOND), T0)
     assert machine.handle(TimerFired(), T0 + 20 * SECOND) == []
 
 
 def test_two_tables_are_reconciled_by_digests() -> None:
-    left, right = gossip(A), gossip(B)
+    left = gossip(A)
+    right = gossip(B)
     give(left, *(record(NodeId(f"n{i}"), 2) for i in range(0, 30)))
     give(right, *(record(NodeId(f"n{i}"), 1 + i % 3) for i in range(20, 50)))
     settle(left, right, T0)
@@ -395,7 +405,8 @@ def test_any_two_tables_are_reconciled_in_pieces(
         for module in (anti_entropy, peer):
             patch.setattr(module, "DIGEST_ENTRIES_MAX", 5)
         patch.setattr(anti_entropy, "LISTING_MAX", listed)
-        left, right = gossip(A), gossip(B)
+        left = gossip(A)
+        right = gossip(B)
         for machine, table in ((left, left_table), (right, right_table)):
             give(machine, *(record(NodeId(f"n{i:02}"), s) for i, s in table.items()), sender=C)
         settle(left, right, T0)
@@ -426,7 +437,7 @@ def test_table_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_a_neighbour_gets_no_news_that_it_has_announced() -> None:
-    """Whether it announced them before they came from another neighbour, or after."""
+    """The announcement counts whether it arrives before or after the statement itself."""
     machine = gossip(A)
     for link, node in ((LINK, B), (LinkId(2), C)):
         machine.handle(LinkReady(link, node, True, 0), T0)
@@ -459,7 +470,8 @@ def test_a_full_table_asks_for_nothing_new(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_large_tables_that_differ_in_one_statement_exchange_little() -> None:
-    left, right = gossip(A), gossip(B)
+    left = gossip(A)
+    right = gossip(B)
     many = [record(NodeId(f"n{i}"), 1) for i in range(1_000)]
     for machine in (left, right):
         give(machine, *many, sender=C)
@@ -467,15 +479,20 @@ def test_large_tables_that_differ_in_one_statement_exchange_little() -> None:
     traffic: list[int] = []
     settle(left, right, T0, traffic=traffic)
     assert known(left) == known(right) and known(right)["n7"] == 2
-    assert sum(traffic) < 2_000  # its listing alone would be 13,000
+    assert sum(traffic) < 2_000  # a full listing alone would take 13,000 bytes
 
 
 @pytest.mark.parametrize(("member", "newcomer"), [(A, B), (B, A)])
 def test_a_newcomer_to_a_mesh_of_two_learns_of_both_at_once(
     member: NodeId, newcomer: NodeId
 ) -> None:
-    """Once it has the member's own statement it holds as many as the member's digest counts."""
-    old, new = gossip(member), gossip(newcomer)
+    """Anti-entropy must run even if the statement counts become equal during the exchange.
+
+    After receiving the member's own statement, the newcomer holds as many statements as the
+    member's digest counted.
+    """
+    old = gossip(member)
+    new = gossip(newcomer)
     for machine in (old, new):
         machine.handle(Publish(presence(), HOUR), T0)
     give(old, record(C, 1), sender=C)
@@ -484,7 +501,9 @@ def test_a_newcomer_to_a_mesh_of_two_learns_of_both_at_once(
 
 
 def test_being_overtaken_once_is_a_lost_store_and_twice_a_copied_key() -> None:
-    machine, now, note = gossip(A), T0 + SECOND, Note("duplicate-key", {"node": A, "via": B})
+    machine = gossip(A)
+    now = T0 + SECOND
+    note = Note("duplicate-key", {"node": A, "via": B})
     machine.handle(Publish(presence(), HOUR), T0)
     noted = [note in give(machine, record(A, n, "x", at=now), now=now) for n in (10, 20, 30)]
     assert noted == [False, True, False]

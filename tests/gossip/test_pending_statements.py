@@ -1,4 +1,4 @@
-"""Statements that are refused, wait for their authors or are saved for a restart are bounded."""
+"""Tests of the limits on statements that are rejected, awaiting a certificate, or saved to disk."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ from protocols.types import HOUR, NodeId
 from sim.engine.identity import modelled_signer
 
 T0 = 1_000 * HOUR
+"""Mission time at which each test starts."""
+
 VIA = NodeId("via")
+"""Id of the neighbour that relays the statements."""
 
 
 def entry(author: NodeId, body: Body, sequence: int = 1) -> StatementEntry:
@@ -50,14 +53,15 @@ def test_refused_statements_are_remembered_for_a_while(monkeypatch: pytest.Monke
         assert isinstance(note, Note) and note.code == "not-trusted"
     tags = [refused.tag for refused in entries]
     assert [pending.has(tag, 5, T0) for tag in tags] == [False, True, True]
-    assert not pending.has(tags[2], 6, T0)  # a newer one may be better
-    assert not pending.has(tags[2], 4, T0)  # and an older one may be valid
+    assert not pending.has(tags[2], 6, T0)  # a newer version may be valid
+    assert not pending.has(tags[2], 4, T0)  # and so may an older one
     assert not pending.has(tags[2], 5, T0 + REFUSED_NS)
 
 
 def test_the_latest_neighbours_are_saved(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(saving, "NEIGHBOURS_MAX", 2)
-    saved, rows = SavedStatements(VIA), dict[str, bytes]()
+    saved = SavedStatements(VIA)
+    rows = dict[str, bytes]()
     for node in nodes(4):
         statement = entry(node, Presence(node, "", (f"/at/{node}",)))
         assert saved.keep(statement, neighbour=False) == []
@@ -71,7 +75,7 @@ def test_the_latest_neighbours_are_saved(monkeypatch: pytest.MonkeyPatch) -> Non
         decode_entry(record).statement.author for record in restore_records(tuple(rows.items()))
     ]
     assert authors == ["n2", "n3"]
-    restarted = SavedStatements(VIA)  # after a restart they still count
+    restarted = SavedStatements(VIA)  # restored rows count towards the limit
     restarted.restore(tuple(rows.items()), T0 + 24 * HOUR)
     changes = restarted.keep(entry(NodeId("n4"), Presence("", "", ())), neighbour=True)
     assert [row.value is None for row in changes if isinstance(row, Persist)] == [False, True]

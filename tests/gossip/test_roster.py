@@ -1,4 +1,4 @@
-"""Statements of the common roster are not sent again; only those that differ from it are."""
+"""Tests that nodes with the same roster gossip only the statements that differ from it."""
 
 from __future__ import annotations
 
@@ -41,12 +41,13 @@ def load(*records: Record) -> RosterLoaded:
 
 
 def digests(machine: Gossip) -> list[Digest]:
-    """The digests that a neighbour gets when its link becomes ready."""
+    """Return the digests that are sent to a neighbour when its link becomes ready."""
     effects = machine.handle(LinkReady(LINK, B, True, 0), T0)
     return [protocols.LINK.decode(e.frame) for e in effects if isinstance(e, SendFrame)]
 
 
 ALL = (record(A, 1, "a"), record(B, 1, "b"), record(C, 4, "c"))
+"""The signed records in the test roster, one for each of A, B and C."""
 
 
 # --- the roster itself --------------------------------------------------------------------------
@@ -73,8 +74,9 @@ def test_bad_roster_is_refused(records: tuple[Record, ...], code: str) -> None:
 
 
 def test_equal_records_give_the_same_entry() -> None:
-    """So that the nodes of a process store it once."""
-    first, second = record(A, 1, "a"), record(A, 1, "a")
+    """Decoded entries are shared, so the nodes in one process store each record only once."""
+    first = record(A, 1, "a")
+    second = record(A, 1, "a")
     assert decode_entry(first) is decode_entry(second)
     assert decode_entry(Record(first.statement, b"forged")) is not decode_entry(first)
 
@@ -83,7 +85,8 @@ def test_equal_records_give_the_same_entry() -> None:
 
 
 def test_an_own_statement_that_equals_the_roster_is_not_sent() -> None:
-    before, after = gossip(A), loaded(A, *ALL)
+    before = gossip(A)
+    after = loaded(A, *ALL)
     before.handle(Publish(presence("a"), HOUR), T0)
     before.handle(load(*ALL), T0)
     assert after.handle(Publish(presence("a"), HOUR), T0) == [
@@ -95,7 +98,8 @@ def test_an_own_statement_that_equals_the_roster_is_not_sent() -> None:
 
 
 def test_an_own_statement_that_differs_gets_a_higher_number() -> None:
-    before, after = gossip(C), loaded(C, *ALL)
+    before = gossip(C)
+    after = loaded(C, *ALL)
     before.handle(Publish(presence("moved"), HOUR), T0)
     before.handle(load(*ALL), T0)
     after.handle(Publish(presence("moved"), HOUR), T0)
@@ -110,7 +114,7 @@ def test_a_return_to_the_roster_is_published_once_and_not_repeated() -> None:
     assert known(machine)[A] == 3
     assert machine.handle(TimerFired(), T0 + 20 * SECOND) == []  # at half its life
     machine.handle(TimerFired(), T0 + 40 * SECOND)
-    assert known(machine)[A] == 1  # the roster's, which does not age
+    assert known(machine)[A] == 1  # the roster's version, which never expires
 
 
 def test_a_later_own_record_is_superseded_even_by_what_the_roster_says() -> None:
@@ -137,7 +141,8 @@ def test_records_of_the_roster_are_sent_on_request_too() -> None:
 
 def test_nodes_with_one_roster_exchange_only_their_differences() -> None:
     many = [record(NodeId(f"n{i:03}"), 1) for i in range(500)]
-    left, right = loaded(A, *many), loaded(B, *many)
+    left = loaded(A, *many)
+    right = loaded(B, *many)
     give(left, record(NodeId("n007"), 2), record(C, 1), sender=C)
     sizes = [len(e.frame) for e in left.handle(LinkReady(LINK, B, True, 0), T0)]  # type: ignore[union-attr]
     assert sum(sizes) < 300
@@ -159,6 +164,7 @@ def test_an_unknown_roster_is_answered_with_a_digest_of_all_statements() -> None
 
 
 HELD = st.dictionaries(st.integers(0, 12), st.integers(1, 4), max_size=8)
+"""Hypothesis strategy for the contents of a table, as a map from author to sequence number."""
 
 
 @settings(max_examples=150)
@@ -174,7 +180,8 @@ def test_any_two_tables_are_reconciled_with_the_same_roster_another_or_none(
         return [record(NodeId(f"n{i:02}"), s) for i, s in sorted(held.items())]
 
     rosters = (first_roster, first_roster if same else second_roster)
-    left, right = gossip(A), gossip(B)
+    left = gossip(A)
+    right = gossip(B)
     for machine, table, listed in zip(
         (left, right), (left_table, right_table), rosters, strict=True
     ):

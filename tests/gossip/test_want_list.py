@@ -1,4 +1,4 @@
-"""Announced statements are requested until they arrive, also when a neighbour is lost."""
+"""Tests that announced statements are requested until they arrive, even if a neighbour is lost."""
 
 from __future__ import annotations
 
@@ -6,8 +6,12 @@ from meshd.gossip.want_list import WantList
 from protocols.types import SECOND, NodeId
 
 T0 = 1_000 * SECOND
-A, B = NodeId("A"), NodeId("B")
+"""Mission time at which each test starts."""
+
+A = NodeId("A")
+B = NodeId("B")
 TAG = 7
+"""An arbitrary tag for the missing statement."""
 
 
 def test_a_request_to_a_lost_neighbour_moves_to_one_with_a_newer_statement() -> None:

@@ -1,4 +1,6 @@
-"""Letters: sent until they arrive, stored until they are read, each once, streams in order."""
+"""Tests that letters are retransmitted, stored until read, deduplicated and kept in
+stream order.
+"""
 
 from __future__ import annotations
 
@@ -36,11 +38,14 @@ from protocols.letter import Letter, Receipt
 from protocols.types import SECOND, Instant, NodeId, PacketId
 
 T0 = 1_000 * SECOND
-A, B = NodeId("A"), NodeId("B")
+"""Mission time at which each test starts."""
+
+A = NodeId("A")
+B = NodeId("B")
 
 
 class LetterNode:
-    """One node: its letters, and the disk that they are persisted to."""
+    """One node's `Letters` state machine, with a simulated disk for its rows."""
 
     def __init__(self, me: NodeId) -> None:
         self.me = me
@@ -53,7 +58,7 @@ class LetterNode:
         self.machine.handle(Started(tuple(sorted(self.rows.items()))), now)
 
     def do(self, effects: list[Effect]) -> list[PayloadOffered]:
-        """Perform effects in order; return the payloads that are to be carried."""
+        """Apply effects in order, and return the payloads that they send."""
         offers = []
         for effect in effects:
             if isinstance(effect, PayloadOffered):
@@ -102,7 +107,8 @@ def letter_of(offer: PayloadOffered) -> Letter:
 
 
 def test_a_letter_is_stored_then_sent_and_settled_by_its_receipt() -> None:
-    a, b = LetterNode(A), LetterNode(B)
+    a = LetterNode(A)
+    b = LetterNode(B)
     (offer,) = a.post("x")
     assert a.reported == [LetterKept(PacketId("x"))] and list(a.rows) == ["letter/x"]
     assert (offer.destination, offer.port, offer.durable) == (B, LETTER_PORT, True)
@@ -114,7 +120,7 @@ def test_a_letter_is_stored_then_sent_and_settled_by_its_receipt() -> None:
 
 
 class ContactRouter(Router):
-    """One route to each node, which may have to wait for a contact."""
+    """A fake router with one route to each node, which may have to wait for a contact."""
 
     wait_ns = 0
 
@@ -129,8 +135,9 @@ class ContactRouter(Router):
 
 
 def test_a_letter_is_sent_again_when_another_route_opens_before_the_contact() -> None:
-    """Its receipt may be lost, and the contact of its first route may be minutes away."""
-    a, router = LetterNode(A), ContactRouter(A)
+    """The receipt may have been lost, and the original route's contact may be minutes away."""
+    a = LetterNode(A)
+    router = ContactRouter(A)
     a.machine.outbox._router = router
     router.wait_ns = 600 * SECOND
     assert len(a.post("x")) == 1
@@ -141,7 +148,8 @@ def test_a_letter_is_sent_again_when_another_route_opens_before_the_contact() ->
 
 
 def test_promises_follow_the_row_that_holds_them() -> None:
-    a, b = LetterNode(A), LetterNode(B)
+    a = LetterNode(A)
+    b = LetterNode(B)
     event = LetterPosted(PacketId("x"), B, "inbox", b"hi", SECOND, "")
     kinds = [type(effect) for effect in a.machine.handle(event, T0)]
     assert kinds == [Persist, LetterKept, PayloadOffered]
@@ -152,7 +160,7 @@ def test_promises_follow_the_row_that_holds_them() -> None:
         LetterArrived,
         PayloadOffered,
     ]
-    # So does the receipt of a copy: the row of the first may still be under way.
+    # A duplicate's receipt also waits for the disk: the original may not be committed yet.
     assert [type(e) for e in b.machine.handle(arrived, T0)] == [Persist, PayloadOffered]
 
 
@@ -168,7 +176,8 @@ def test_a_letter_without_a_receipt_is_sent_again_at_growing_intervals_until_it_
     a = LetterNode(A)
     first = a.post("x", lifetime_s=100)
     packets = {first[0].packet}
-    waits, previous = [], T0
+    waits = []
+    previous = T0
     while True:
         at, offers = a.wake()
         waits.append((at - previous) // SECOND)
@@ -177,7 +186,7 @@ def test_a_letter_without_a_receipt_is_sent_again_at_growing_intervals_until_it_
             break
         packets.add(offers[0].packet)
     assert waits == [10, 20, 40, 30]
-    assert len(packets) == 4  # no packet's name is used twice
+    assert len(packets) == 4  # no packet id is reused
     assert a.reported[-1] == LetterSettled(PacketId("x"), B, "expired") and a.rows == {}
 
 
@@ -187,7 +196,7 @@ def test_a_lost_packet_does_not_end_its_letter() -> None:
     a.machine.handle(PayloadLost(offer.packet, LETTER_PORT, B, "no-route", A), T0)
     at, offers = a.wake()
     assert at == T0 + 2 * SECOND and letter_of(offers[0]).id == "x"
-    old = PayloadLost(offer.packet, LETTER_PORT, B, "expired", B)  # of the previous packet
+    old = PayloadLost(offer.packet, LETTER_PORT, B, "expired", B)  # refers to an older packet
     assert a.machine.handle(old, at) == [] and a.machine.next_deadline() == at + 20 * SECOND
 
 
@@ -200,7 +209,8 @@ def test_a_restarted_sender_sends_its_letters_again() -> None:
 
 
 def test_a_letter_that_arrives_again_is_read_once() -> None:
-    a, b = LetterNode(A), LetterNode(B)
+    a = LetterNode(A)
+    b = LetterNode(B)
     (offer,) = a.post("x")
     assert len(b.get(offer, A)) == len(b.get(offer, A)) == 1
     b.restart(T0)
@@ -212,7 +222,8 @@ def test_a_letter_that_arrives_again_is_read_once() -> None:
 
 
 def test_a_letter_that_was_read_is_remembered_until_it_expires() -> None:
-    a, b = LetterNode(A), LetterNode(B)
+    a = LetterNode(A)
+    b = LetterNode(B)
     (offer,) = a.post("x", lifetime_s=60)
     b.get(offer, A)
     b.do(b.machine.handle(LetterTaken(1), T0))
@@ -224,8 +235,10 @@ def test_a_letter_that_was_read_is_remembered_until_it_expires() -> None:
 def test_a_full_mailbox_refuses_a_letter_that_then_arrives_later(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    a, b = LetterNode(A), LetterNode(B)
-    (first,), (second,) = a.post("x"), a.post("y")
+    a = LetterNode(A)
+    b = LetterNode(B)
+    (first,) = a.post("x")
+    (second,) = a.post("y")
     monkeypatch.setattr(quotas, "BOX_LETTERS_MAX", 1)
     b.get(first, A)
     (receipt,) = b.get(second, A)
@@ -265,7 +278,8 @@ def test_a_malformed_letter_is_noted() -> None:
 
 
 def test_a_stream_is_read_in_order_though_it_arrives_out_of_order() -> None:
-    a, b = LetterNode(A), LetterNode(B)
+    a = LetterNode(A)
+    b = LetterNode(B)
     first, second, third = (a.post(name, stream="s")[0] for name in "xyz")
     other = a.post("o")[0]
     b.get(third, A)
@@ -280,8 +294,9 @@ def test_a_stream_is_read_in_order_though_it_arrives_out_of_order() -> None:
 
 
 def test_letters_that_become_readable_together_follow_one_commit() -> None:
-    """Otherwise two of them would wait for a second commit, behind a later letter."""
-    a, b = LetterNode(A), LetterNode(B)
+    """A second commit would let a later letter overtake the letters that wait for it."""
+    a = LetterNode(A)
+    b = LetterNode(B)
     first, second, third = (a.post(name, stream="s")[0] for name in "xyz")
     b.get(second, A)
     b.get(third, A)
@@ -291,7 +306,8 @@ def test_letters_that_become_readable_together_follow_one_commit() -> None:
 
 
 def test_an_expired_letter_holds_up_its_stream_no_longer() -> None:
-    a, b = LetterNode(A), LetterNode(B)
+    a = LetterNode(A)
+    b = LetterNode(B)
     a.post("x", stream="s", lifetime_s=30)
     b.get(a.post("y", stream="s")[0], A)
     assert b.unread == []
@@ -308,7 +324,8 @@ def test_numbers_go_on_after_a_restart() -> None:
 
 def test_streams_that_are_remembered_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mailboxes, "STREAMS_MAX", 2)
-    a, b = LetterNode(A), LetterNode(B)
+    a = LetterNode(A)
+    b = LetterNode(B)
     for stream in "stu":
         b.get(a.post(stream, stream=stream)[0], A)
     assert sorted(key for key in b.rows if key.startswith("mail-stream/")) == [
@@ -322,9 +339,12 @@ def test_streams_that_are_remembered_are_bounded(monkeypatch: pytest.MonkeyPatch
 def test_letters_arrive_once_and_in_order_despite_loss_copies_delay_and_restarts(
     seed: int,
 ) -> None:
-    """A wire that loses a third, doubles a third, and mixes; both ends restart now and then."""
+    """The network drops a third of the packets, duplicates a third and reorders; both
+    ends restart.
+    """
     rng = random.Random(seed)
-    a, b = LetterNode(A), LetterNode(B)
+    a = LetterNode(A)
+    b = LetterNode(B)
     wire: list[tuple[Instant, LetterNode, NodeId, PayloadOffered]] = []
     read: list[str] = []
 
@@ -376,7 +396,8 @@ def test_a_new_route_ends_the_back_off_of_a_letter(monkeypatch: pytest.MonkeyPat
 
 
 def test_a_full_port_and_a_busy_sender_leave_room_for_others() -> None:
-    box, ids = mailboxes.Mailbox(), itertools.count()
+    box = mailboxes.Mailbox()
+    ids = itertools.count()
 
     def send(source: str, port: str, count: int = 1) -> list[str]:
         letters = (Letter(PacketId(str(next(ids))), port, b"x", T0 + 1) for _ in range(count))

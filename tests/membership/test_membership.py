@@ -1,4 +1,4 @@
-"""Silence in a contact causes suspicion, silence between contacts does not; a statement refutes."""
+"""Tests that only silence during a contact causes suspicion, and that a new presence refutes it."""
 
 from __future__ import annotations
 
@@ -27,16 +27,22 @@ from protocols.tag import tag_of
 from protocols.types import MILLISECOND, SECOND, Instant, LinkId, NodeId
 
 T0 = 1_000 * SECOND
-A, B, C, D = (NodeId(letter) for letter in "ABCD")
+"""Mission time at which each test starts."""
+
+A = NodeId("A")
+B = NodeId("B")
+C = NodeId("C")
+D = NodeId("D")
 SQUARE = [(0, 1), (1, 2), (2, 3), (0, 3)]
-"""A - B - C - D - A, by the numbers of their sites."""
+"""The links of the ring A - B - C - D - A, as pairs of site indices."""
 
 
 class MembershipHarness:
-    """One node's membership and router, under a square of contacts that stand for ten minutes."""
+    """One node's `Membership` and `Router`, with a ring of four contacts that last ten minutes."""
 
     def __init__(self, me: NodeId = A, edges: list[tuple[int, int]] = SQUARE) -> None:
-        self.me, self.router = me, Router(me)
+        self.me = me
+        self.router = Router(me)
         self.membership = Membership(me, self.router)
         kinds = ("satellite",) * 4
         contacts = [(a, b, T0, T0 + 600 * SECOND) for a, b in edges]
@@ -47,7 +53,9 @@ class MembershipHarness:
         self.tell(PlanLoaded(plan))
 
     def tell(self, event: Event, now: Instant = T0) -> list[Effect]:
-        """Give an event to the router, then to membership; both get their effects, as in a node."""
+        """Pass an event to the router and then to membership, feeding effects back as a
+        node does.
+        """
         self.router.handle(event, now)
         all_effects: list[Effect] = []
         for effect in self.membership.handle(event, now):
@@ -58,8 +66,10 @@ class MembershipHarness:
                 all_effects += self.tell(StatementAccepted(self.me, effect.body, now), now)
         return all_effects
 
-    def doubted_by(self, author: NodeId, node: NodeId, epoch: int = T0, now: int = T0) -> None:
-        """A neighbour reports that its link to a node is down, and that it suspects the node."""
+    def suspected_by(self, author: NodeId, node: NodeId, epoch: int = T0, now: int = T0) -> None:
+        """Deliver statements in which `author` reports its link to `node` as down and
+        suspects it.
+        """
         self.tell(StatementAccepted(author, LinkState((), (tag_of(node),)), now), now)
         self.tell(StatementAccepted(author, suspicion_of(node, epoch), now), now)
 
@@ -113,8 +123,8 @@ def test_a_node_that_no_neighbour_hears_is_gone_and_routes_avoid_it() -> None:
 
 def test_a_node_that_is_gone_stays_gone_when_its_contacts_end() -> None:
     harness = MembershipHarness(D)
-    harness.doubted_by(A, B)
-    harness.doubted_by(C, B)
+    harness.suspected_by(A, B)
+    harness.suspected_by(C, B)
     after = T0 + 700 * SECOND
     for author in (A, C):
         harness.tell(StatementAccepted(author, LinkState((), ()), after), after)
@@ -124,18 +134,18 @@ def test_a_node_that_is_gone_stays_gone_when_its_contacts_end() -> None:
 
 def test_a_new_epoch_refutes_every_suspicion() -> None:
     harness = MembershipHarness(D)
-    harness.doubted_by(A, B)
-    harness.doubted_by(C, B)
+    harness.suspected_by(A, B)
+    harness.suspected_by(C, B)
     effects = harness.tell(StatementAccepted(B, Presence(B, "n1", ()), T0 + SECOND), T0 + SECOND)
     assert VerdictChanged(B, "alive") in effects
     assert B not in harness.router.suspects
 
 
 def test_the_last_verdict_is_reported_last() -> None:
-    """When C hears it again, the suspicion of this node, which followed that of C, ends too."""
+    """This node withdraws a suspicion that only followed C's as soon as C withdraws its own."""
     harness = MembershipHarness()
     harness.tell(LinkLost(LinkId(1), B, False, "peer-closed"))
-    harness.doubted_by(C, B)
+    harness.suspected_by(C, B)
     assert harness.membership.verdict(B) == "gone"
     harness.tell(StatementAccepted(C, SuspicionReport(()), T0 + SECOND), T0 + SECOND)
     assert harness.membership.verdict(B) is None
@@ -172,8 +182,9 @@ def test_a_refuted_suspicion_pauses_unless_another_node_has_it() -> None:
 
 
 def test_a_refuted_suspicion_does_not_return_after_the_contact() -> None:
-    """Otherwise the half of a mesh that was just cut off would hold the node for gone."""
-    harness, lost_at = MembershipHarness(), T0 + 595 * SECOND
+    """Otherwise the half of the mesh that has just been cut off would declare the node dead."""
+    harness = MembershipHarness()
+    lost_at = T0 + 595 * SECOND
     assert published(harness.tell(LinkLost(LinkId(1), B, False, "silent"), lost_at)) == [
         suspicion_of(B)
     ]
@@ -190,7 +201,8 @@ def test_a_refuted_suspicion_does_not_return_after_the_contact() -> None:
 def test_a_broken_link_is_reported_at_growing_intervals() -> None:
     harness = MembershipHarness()
     harness.tell(LinkLost(LinkId(1), B, False, "silent"))
-    now, waits = T0 + SECOND, []
+    now = T0 + SECOND
+    waits = []
     for _ in range(4):
         harness.tell(StatementAccepted(B, Presence(B, "n1", ()), now), now)
         at = harness.membership.next_deadline()
@@ -203,8 +215,8 @@ def test_a_broken_link_is_reported_at_growing_intervals() -> None:
 
 def test_a_node_that_one_neighbour_hears_again_is_not_gone() -> None:
     harness = MembershipHarness(D)
-    harness.doubted_by(A, B)
-    harness.doubted_by(C, B)
+    harness.suspected_by(A, B)
+    harness.suspected_by(C, B)
     now = T0 + 5 * SECOND
     harness.tell(StatementAccepted(C, LinkState((), ()), now), now)
     harness.tell(StatementAccepted(C, SuspicionReport(()), now), now)
@@ -214,12 +226,10 @@ def test_a_node_that_one_neighbour_hears_again_is_not_gone() -> None:
 
 
 def test_both_sides_of_a_partition_judge_heal_and_refute() -> None:
-    left, right = (
-        MembershipHarness(A, [(0, 1), (1, 2), (2, 3)]),
-        MembershipHarness(D, [(0, 1), (1, 2), (2, 3)]),
-    )
-    left.doubted_by(B, C)
-    right.doubted_by(C, B)
+    left = MembershipHarness(A, [(0, 1), (1, 2), (2, 3)])
+    right = MembershipHarness(D, [(0, 1), (1, 2), (2, 3)])
+    left.suspected_by(B, C)
+    right.suspected_by(C, B)
     assert (left.membership.verdict(C), right.membership.verdict(B)) == ("gone", "gone")
     assert left.membership.verdict(D) is None, "nobody has looked for it in vain"
     now = T0 + 30 * SECOND
@@ -243,12 +253,13 @@ def test_a_suspicion_survives_a_restart_until_the_node_is_heard() -> None:
 
 
 def test_a_neighbour_from_before_a_restart_has_time_to_dial_again() -> None:
-    harness, before = MembershipHarness(), LinkState((StandingLink(tag_of(B), 5),), ())
+    harness = MembershipHarness()
+    before = LinkState((StandingLink(tag_of(B), 5),), ())
     harness.membership.handle(Started(), T0)
     assert harness.tell(StatementAccepted(A, before, T0 - SECOND)) == []
     assert harness.membership.next_deadline() == T0 + RETURN_NS
     assert published(harness.tell(TimerFired(), T0 + RETURN_NS)) == [suspicion_of(B)]
-    # It has no link to this node any more, but it publishes: nothing is wrong with it.
+    # The node is no longer linked to this one, but its new statement shows that it is alive.
     later = T0 + RETURN_NS + SECOND
     assert published(harness.tell(StatementAccepted(B, Presence(B, "n1", ()), later), later)) == [
         SuspicionReport(())
@@ -257,7 +268,8 @@ def test_a_neighbour_from_before_a_restart_has_time_to_dial_again() -> None:
 
 
 def test_a_forged_link_state_of_our_own_is_not_taken_for_an_earlier_one() -> None:
-    harness, forged = MembershipHarness(), LinkState((StandingLink(tag_of(B), 5),), ())
+    harness = MembershipHarness()
+    forged = LinkState((StandingLink(tag_of(B), 5),), ())
     harness.membership.handle(Started(), T0)
     assert harness.tell(StatementAccepted(A, forged, T0 + SECOND), T0 + SECOND) == []
     assert harness.membership.next_deadline() is None
@@ -282,7 +294,8 @@ def test_missing_neighbours_are_bounded() -> None:
 
 
 def test_a_node_that_announces_its_end_has_left_until_it_returns() -> None:
-    leaver, other = MembershipHarness(B), MembershipHarness()
+    leaver = MembershipHarness(B)
+    other = MembershipHarness()
     assert published(leaver.membership.handle(Leaving(), T0)) == [suspicion_of(B)]
     assert leaver.tell(StatementAccepted(B, suspicion_of(B), T0)) == [], (
         "it does not speak up for itself"

@@ -1,4 +1,4 @@
-"""The trust of a node: each refusal has its code, and time is an argument."""
+"""Tests of certificate and statement checks, including the error code of each rejection."""
 
 from __future__ import annotations
 
@@ -52,12 +52,27 @@ from sim.engine.identity import modelled_signer, modelled_verifier
 from tests.trust.trust_policies import EVER, Authority, allowing, hash_of, trusting
 
 T0 = 1_000 * HOUR
-ME, A, B = NodeId("me"), NodeId("A"), NodeId("B")
+"""Mission time at which each test starts."""
+
+ME = NodeId("me")
+"""Id of the node under test."""
+
+A = NodeId("A")
+B = NodeId("B")
 ACME = Authority(NodeId("acme"), ("ACE-*",))
+"""The operator that owns the satellites named `ACE-*`."""
+
 RIVAL = Authority(NodeId("rival"), ("RIV-*",))
+"""A second operator, which owns the satellites named `RIV-*`."""
+
 CROOK = Authority(NodeId("crook"))
+"""An operator that the node under test does not trust."""
+
 LINK = LinkId(1)
+"""Id of the link to the neighbour."""
+
 KNOWN = modelled_verifier()
+"""A verifier for the simulated signatures that these tests use."""
 
 
 def signed_record(author: NodeId, body: Body, sequence: int = 1, at: int = T0) -> Record:
@@ -114,7 +129,9 @@ def test_a_certificate_holds_from_its_beginning_until_its_end() -> None:
 
 
 def test_no_other_signed_data_passes_for_a_certificate() -> None:
-    """An operator's signature of a record does not hold for a certificate, nor the reverse."""
+    """Signatures are domain-separated: one on a record is invalid on a certificate, and
+    vice versa.
+    """
     plain = Certificate(A, ACME.id, (), "", 0, EVER, 1)
     data = msgspec.msgpack.encode(plain)
     record = Record(data, modelled_signer(ACME.id)(b"meshd/record/1\n" + data))
@@ -210,7 +227,9 @@ def test_a_satellite_that_two_operators_claim_is_moved_by_neither() -> None:
 def test_elements_that_no_satellite_can_have_are_refused(
     changes: dict[str, float], code: str
 ) -> None:
-    """In an open mesh as well: they would break everyone's plan."""
+    """Impossible orbits are rejected even in an open mesh, as they would break every
+    node's plan.
+    """
     orbit = orbit_of(elements("ACE-1", **changes), T0 + TICK_NS)
     assert refusal_of(trusting(ME, ACME), ACME.id, orbit) == code
     assert refusal_of(Trust(ME, TrustPolicy(), KNOWN), A, orbit) == code
@@ -277,10 +296,8 @@ def test_a_statement_without_trust_is_neither_stored_nor_relayed() -> None:
 
 def test_a_statement_waits_for_its_authors_presence() -> None:
     machine, _ = gossip(trusting(ME, ACME))
-    state, identity = (
-        signed_record(A, LinkState((), ()), 2),
-        signed_record(A, presence(A, ACME.certify(A))),
-    )
+    state = signed_record(A, LinkState((), ()), 2)
+    identity = signed_record(A, presence(A, ACME.certify(A)))
     assert give(machine, state) == []
     accepted = [e.body for e in give(machine, identity) if isinstance(e, StatementAccepted)]
     assert [type(body) for body in accepted] == [Presence, LinkState]
@@ -325,7 +342,7 @@ def test_elements_are_passed_to_the_planner() -> None:
 
 
 class NeighboursHarness:
-    """Neighbours under an operator."""
+    """A `Neighbours` state machine in a mesh that requires certificates."""
 
     def __init__(self, trust: Trust) -> None:
         self.trust = trust
@@ -339,7 +356,7 @@ class NeighboursHarness:
 
 
 def test_a_revoked_node_is_dialled_at_long_intervals_since_it_may_be_certified_again() -> None:
-    """It may be the node that waits to be dialled, so it would never dial itself."""
+    """The revoked node may be the end that waits to be dialled, so this end has to keep trying."""
     trust = trusting(ME, ACME)
     harness = NeighboursHarness(trust)
     harness.hello(ACME.certify(A, serial=7))
@@ -392,7 +409,9 @@ def test_a_revoked_node_loses_its_links_and_is_not_dialled_soon() -> None:
 def test_a_foreign_operator_gets_a_third_of_the_slots() -> None:
     trust = trusting(ME, ACME, RIVAL, mine=ACME.certify(ME))
     trust.handle(Started(), T0)
-    friend, foreigner, other = NodeId("friend"), NodeId("foreigner"), NodeId("other")
+    friend = NodeId("friend")
+    foreigner = NodeId("foreigner")
+    other = NodeId("other")
     refusal_of(trust, friend, presence(friend, ACME.certify(friend)))
     for node in (foreigner, other):
         refusal_of(trust, node, presence(node, RIVAL.certify(node)))

@@ -1,4 +1,4 @@
-"""Trust policies for tests: an open mesh, and one with operators."""
+"""Trust policies for tests, for both open meshes and meshes with trusted operators."""
 
 from __future__ import annotations
 
@@ -13,16 +13,17 @@ from protocols.types import HOUR, Instant, NodeId
 from sim.engine.identity import modelled_signer, modelled_verifier
 
 EVER = 10_000 * HOUR
+"""An expiry time that is later than any time the tests reach."""
 
 
 def open_trust(me: NodeId) -> Trust:
-    """Every node is trusted."""
+    """Return a `Trust` for an open mesh, in which every node is trusted."""
     return Trust(me, TrustPolicy(), modelled_verifier())
 
 
 @dataclass(frozen=True)
 class Authority:
-    """An operator with its key."""
+    """A test operator that can sign certificates."""
 
     id: NodeId
     satellites: tuple[str, ...] = ("*",)
@@ -32,7 +33,7 @@ class Authority:
         return Operator(self.id, str(self.id), self.satellites)
 
     def certify(self, node: NodeId, site: str = "", **changes: object) -> SignedCertificate:
-        """A certificate of a node, valid for a long time unless changed."""
+        """Return a long-lived signed certificate for a node, with any given fields overridden."""
         plain = Certificate(node, self.id, (), site, 0, EVER, hash_of(node))
         fields = {name: getattr(plain, name) for name in Certificate.__struct_fields__}
         return seal(Certificate(**(fields | changes)), modelled_signer(self.id))  # type: ignore[arg-type]
@@ -44,16 +45,16 @@ class Authority:
 
 
 def hash_of(node: NodeId) -> int:
-    """A serial number that a test can name."""
+    """Return a deterministic certificate serial number for a node."""
     return sum(node.encode())
 
 
 def trusting(me: NodeId, *operators: Authority, mine: SignedCertificate | None = None) -> Trust:
-    """A node that trusts these operators, and was certified by one of them."""
+    """Return a `Trust` for node `me` that trusts these operators and has the certificate `mine`."""
     policy = TrustPolicy(tuple(operator.trusted for operator in operators), (), mine)
     return Trust(me, policy, modelled_verifier())
 
 
 def allowing(trust: Trust, *nodes: NodeId) -> Trust:
-    """The same with an allow-list."""
+    """Return a new `Trust` with the same policy, but with `nodes` as its allow-list."""
     return Trust(trust._me, replace(trust.policy, allow=nodes), modelled_verifier())
