@@ -1,8 +1,9 @@
-"""Which sites can have a link, and when: the contact plan.
+"""Prediction of the contact plan: which satellites and ground stations can link, and when.
 
-Start with `plan.py`: what a plan holds and answers. `plan_builder.py` predicts it from a sky and a
-`LinkPolicy`: `geometry.py` finds when pairs are in view, and `policies/` selects which of them have
-a link.
+A site is a satellite or a ground station, and a contact is a time interval in which two sites can
+have a link. Start with `plan.py`, which defines the plan and its queries. `plan_builder.py`
+predicts a plan from a constellation (`Sky`) and a `LinkPolicy`. It uses `geometry.py` to find when
+pairs of sites can see each other, and `policies/` to select which of those pairs get a link.
 """
 
 from meshd.contacts.link_policy import LinkPolicy, policy_for, policy_with, rules_of

@@ -1,7 +1,8 @@
-"""When satellites are over a region, and in which orbital plane each flies.
+"""Coverage of a region by satellites over time, and the orbital plane of each satellite.
 
-`coverage_of` has the times for a plan and caches them there. They are found from a margin: a number
-that is at least 0 while a site is over the region (`intervals_above_zero`).
+`coverage_of` computes when each satellite is over a region and caches the result in the contact
+plan. The times are the zero crossings of a margin function, which is non-negative exactly while a
+satellite is over the region (see `intervals_above_zero`).
 """
 
 from __future__ import annotations
@@ -25,24 +26,33 @@ from protocols.jobspec import RegionSpec
 from protocols.types import HOUR, MILLISECOND, Instant
 
 REGIONS_MAX = 64
-"""Regions cached for a plan; the oldest goes first."""
+"""Maximum number of regions whose coverage is cached per plan. The oldest is evicted first."""
 
 PLANE_DEG = 1.0
-"""Orbits tilted against each other by less than this count as one plane: J2 moves osculating nodes
-by some hundredths of a degree, and planes of filed shells are farther apart.
+"""Angle in degrees between two orbits below which they count as the same orbital plane.
+
+The Earth's oblateness (J2) moves osculating ascending nodes by a few hundredths of a degree, and
+the planes of constellations in regulatory filings are more than this angle apart.
 """
 
 Span: TypeAlias = tuple[Instant, Instant]
 
 Margin: TypeAlias = Callable[[FloatArray, IntArray], FloatArray]
-"""(inertial positions in km, (..., 3); their instants) -> how far inside each is; 0 at the edge."""
+"""A function that measures how far inside a region each position is, with 0 at the boundary.
 
-_THIRDS = 14
-"""(2/3)^14 of two steps of 30 s is 0.2 s: near an extreme the margin is constant for so long."""
+It takes inertial positions in km, of shape (..., 3), and the instant of each position.
+"""
+
+_TERNARY_STEPS = 14
+"""Number of iterations of the ternary search for an extremum of the margin.
+
+They narrow two 30 s steps to (2/3)^14 * 60 s = 0.2 s, over which the margin is practically constant
+near an extremum.
+"""
 
 
 class CoverageInterval(NamedTuple):
-    """A site is over the region in [begin, finish)."""
+    """One pass of a satellite over a region, during the half-open interval [begin, finish)."""
 
     begin: Instant
     finish: Instant
@@ -51,33 +61,40 @@ class CoverageInterval(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class CoverageTimes:
-    """When each site is over a region, within [start, end]: intervals are cut there."""
+    """The time intervals in which each site (satellite or station) is over a region.
+
+    Intervals are clipped to the searched period [start, end].
+    """
 
     start: Instant
     end: Instant
     by_site: dict[int, tuple[Span, ...]]
+    """The (begin, finish) intervals of each site in time order. A site without any is omitted."""
 
     def until(self, site: int, at: Instant) -> Instant | None:
-        """When a site that is over the region at an instant leaves it; None if it is not."""
+        """Return when a site leaves the region, or None if it is not over the region at `at`."""
         spans = self.by_site.get(site, ())
         place = bisect_right(spans, at, key=lambda span: span[0]) - 1
         return spans[place][1] if place >= 0 and at < spans[place][1] else None
 
     def after(self, site: int, at: Instant) -> Instant | None:
-        """When a site comes over the region next after an instant."""
+        """Return when a site next enters the region after `at`, or None if no entry is
+        predicted.
+        """
         return next((begin for begin, _ in self.by_site.get(site, ()) if begin > at), None)
 
     def stays(self) -> list[CoverageInterval]:
-        """The intervals of all sites, in order of their begin."""
+        """Return the passes of all sites over the region, sorted by start time."""
         return sorted(
             CoverageInterval(*span, site) for site, spans in self.by_site.items() for span in spans
         )
 
 
 def coverage_of(plan: ContactPlan, region: RegionSpec) -> CoverageTimes:
-    """When sites are over a region: within its radius, along the ground, of the point below them.
+    """Return when each site of a plan is over a region, and cache the result in the plan.
 
-    `plan` must have a trajectory.
+    A site is over the region while the point directly below it is within the region's radius of the
+    region's centre, measured along the ground. `plan` must have a trajectory.
     """
     by_region: dict[RegionSpec, CoverageTimes] = plan.cache.setdefault("coverage", {})
     if region not in by_region:
@@ -89,21 +106,25 @@ def coverage_of(plan: ContactPlan, region: RegionSpec) -> CoverageTimes:
 
 
 def coverage_along(trajectory: Trajectory, region: RegionSpec) -> CoverageTimes:
-    """`coverage_of` without a plan, from the trajectory alone."""
+    """Return when each site of a trajectory is over a region, like `coverage_of` but uncached."""
     return _times(trajectory, partial(region_margin, region))
 
 
 def visible_from_centre(
     trajectory: Trajectory, region: RegionSpec, policy: LinkPolicy
 ) -> CoverageTimes:
-    """When the policy allows sites a link with a ground station at the centre of a region."""
+    """Return when each site could link to a ground station at the centre of a region.
+
+    The limit is the policy's maximum ground range if it has one, and its minimum elevation
+    otherwise.
+    """
     farthest_km = policy.ground_range_max_km
     lowest = math.sin(math.radians(policy.min_elevation_deg))
 
     def margin(positions: FloatArray, instants: IntArray) -> FloatArray:
         up = region_centre(region, instants)
         away = positions - up * region_radius_km(region)
-        range_km = np.maximum(np.linalg.norm(away, axis=-1), 1e-9)  # a station may be just there
+        range_km = np.maximum(np.linalg.norm(away, axis=-1), 1e-9)  # 0 if a station is there
         if farthest_km is not None:
             return np.asarray(farthest_km - range_km)
         return np.asarray(np.sum(away * up, axis=-1) / range_km - lowest)
@@ -120,7 +141,10 @@ def _times(trajectory: Trajectory, margin: Margin) -> CoverageTimes:
 
 
 def region_centre(region: RegionSpec, instants: IntArray) -> FloatArray:
-    """The inertial unit vector from the Earth's centre to that of a region, (..., 3)."""
+    """Return the direction of a region's centre from the Earth's centre at each instant.
+
+    The result holds unit vectors in the inertial frame and has shape (*instants.shape, 3).
+    """
     ascension = math.radians(region.longitude_deg)
     declination = math.radians(region.latitude_deg)
     if region.sky:
@@ -138,32 +162,41 @@ def region_centre(region: RegionSpec, instants: IntArray) -> FloatArray:
 
 
 def region_margin(region: RegionSpec, positions: FloatArray, instants: IntArray) -> FloatArray:
-    """How far inertial positions (..., 3) are inside a region, as a cosine: 0 at its edge."""
+    """Return how far inside a region each inertial position, of shape (..., 3), lies.
+
+    The result is the cosine of the angle to the region's centre minus the cosine of the region's
+    angular radius. It is positive inside the region, 0 on its boundary and negative outside.
+    """
     least = math.cos(min(math.pi, region.radius_km / EARTH_MEAN_RADIUS_KM))
     away = np.linalg.norm(positions, axis=-1)
     return np.asarray(np.sum(positions * region_centre(region, instants), axis=-1) / away - least)
 
 
 def region_radius_km(region: RegionSpec) -> float:
-    """The distance from the Earth's centre to that of a region on the ground."""
+    """Return the Earth's radius in km at the centre of a region (not the size of the region)."""
     return float(np.linalg.norm(ecef_km([GroundStation("", region.latitude_deg, 0.0)])))
 
 
 def _moved(region: RegionSpec, up: FloatArray, longitude: float, instants: IntArray) -> FloatArray:
-    """The centre of a moving region along its great circle, as unit vectors in the fixed frame."""
+    """Return the centre of a moving region at each instant, as Earth-fixed unit vectors.
+
+    The centre starts at the unit vector `up`, whose longitude in radians is `longitude`, and
+    travels along a great circle.
+    """
     if not region.speed_km_h:
         return np.broadcast_to(up, (*instants.shape, 3))
     east = np.array([-math.sin(longitude), math.cos(longitude), 0.0])
     heading = math.radians(region.heading_deg)
     ahead = math.cos(heading) * np.cross(up, east) + math.sin(heading) * east
-    gone = region.speed_km_h / EARTH_MEAN_RADIUS_KM * ((instants - region.at) / HOUR)
-    return np.asarray(np.cos(gone)[..., None] * up + np.sin(gone)[..., None] * ahead)
+    angle = region.speed_km_h / EARTH_MEAN_RADIUS_KM * ((instants - region.at) / HOUR)
+    return np.asarray(np.cos(angle)[..., None] * up + np.sin(angle)[..., None] * ahead)
 
 
 def orbital_planes(plan: ContactPlan) -> list[int]:
-    """The orbital plane of each site, as a number; -1 on the ground, and where no orbit is known.
+    """Return an orbital plane identifier for each site of a plan.
 
-    A plane is named by its first satellite.
+    A plane is identified by the index of its first satellite. Ground stations, and satellites whose
+    orbit is unknown, get -1.
     """
     planes: list[int] | None = plan.cache.get("planes")
     if planes is None:
@@ -188,14 +221,15 @@ def _planes(plan: ContactPlan) -> list[int]:
     return planes
 
 
-# --- when a margin is at least 0 ---
+# --- Intervals in which a margin is non-negative ---
 
 
 def intervals_above_zero(trajectory: Trajectory, margin: Margin) -> Intervals:
-    """When the margin of each site is at least 0, over the whole trajectory; `pair` is the site.
+    """Return the intervals of a trajectory in which each site's margin is non-negative.
 
-    Edges are on whole milliseconds, inside the true interval by less than 2 ms. Intervals shorter
-    than a step between knots are found too, where the margin has one extreme there.
+    The `pair` column of the result holds the site index. Interval boundaries are whole milliseconds
+    and lie less than 2 ms inside the true interval. An interval shorter than the trajectory's
+    sampling step is also found, provided that the margin has a single extremum there.
     """
     knots = trajectory.knots()
     positions = trajectory.positions
@@ -217,9 +251,11 @@ def intervals_above_zero(trajectory: Trajectory, margin: Margin) -> Intervals:
 
 
 def _peaks(values: FloatArray) -> tuple[IntArray, IntArray]:
-    """Knots below 0 that are above both neighbours, where the peak between may reach 0.
+    """Return the (sample, site) indices of negative local maxima that may hide a zero crossing.
 
-    A parabola rises above its middle knot by an eighth of the larger step at most: twice that.
+    The true peak between samples may reach 0 although all samples are negative. A parabola through
+    three samples exceeds the middle one by at most an eighth of the larger difference to a
+    neighbour. The test allows twice that.
     """
     here = values[1:-1]
     before = values[:-2]
@@ -232,13 +268,13 @@ def _peaks(values: FloatArray) -> tuple[IntArray, IntArray]:
 
 
 class _EdgeSearch:
-    """Collects the edges of intervals, searched for in many sites at once."""
+    """A search for the instants at which a margin crosses zero, vectorised over many sites."""
 
     def __init__(self, trajectory: Trajectory, margin: Margin) -> None:
         self._trajectory = trajectory
         self._margin = margin
         self._edges: list[tuple[IntArray, IntArray, IntArray]] = []
-        """(site, instant, 1 where an interval begins and 0 where it finishes)."""
+        """The crossings found so far, as columns (site, instant, 1 for a start or 0 for an end)."""
 
     def _at(self, site: IntArray, at: IntArray) -> FloatArray:
         return self._margin(self._trajectory.site_positions_km(site, at), at)
@@ -246,8 +282,12 @@ class _EdgeSearch:
     def extreme(
         self, site: IntArray, low: IntArray, high: IntArray, sign: float
     ) -> tuple[IntArray, FloatArray]:
-        """Where `sign` times the margin is greatest between two instants, by thirds."""
-        for _ in range(_THIRDS if site.size else 0):
+        """Find the maximum of `sign * margin` between `low` and `high` by ternary search.
+
+        Returns:
+            The instant of the maximum and its value, for each entry of `site`.
+        """
+        for _ in range(_TERNARY_STEPS if site.size else 0):
             third = (high - low) // 3
             first = low + third
             second = high - third
@@ -258,7 +298,10 @@ class _EdgeSearch:
         return at, sign * self._at(site, at) if site.size else np.zeros(0)
 
     def add_edge(self, site: IntArray, low: IntArray, high: IntArray, rises: np.ndarray) -> None:
-        """Find the edge between two instants; the margin is at least 0 after it if it `rises`."""
+        """Locate the zero crossing between `low` and `high` by bisection, and record it.
+
+        `rises` is true for the entries whose margin is non-negative after the crossing.
+        """
         while site.size and int((high - low).max()) > MILLISECOND:
             middle = (low + high) // 2
             after = (self._at(site, middle) >= 0) == rises
@@ -269,7 +312,11 @@ class _EdgeSearch:
         self._edges.append((site, np.where(rises, up, down) * MILLISECOND, rises.astype(np.int64)))
 
     def intervals(self, inside: np.ndarray, knots: IntArray) -> Intervals:
-        """All edges in pairs; open intervals begin and finish at the ends of the trajectory."""
+        """Pair up the recorded crossings into intervals.
+
+        `inside`, of shape (knots, sites), says where the margin is non-negative. An interval that
+        is open at either end of the trajectory is clipped to that end.
+        """
         for row, begins in ((0, 1), (-1, 0)):
             sites = np.flatnonzero(inside[row])
             self._edges.append(

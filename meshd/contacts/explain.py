@@ -1,7 +1,8 @@
-"""Why two sites have no link at an instant: the physical reason first, then the policy's.
+"""Human-readable explanations of why two sites (satellites or stations) have no link.
 
-`why_unlinked` explains a missing contact, `why_ended` the end of one. `LinkGeometry` has what both
-need: all sites at the instant, and the limits of the link policy.
+`why_unlinked` explains a missing contact, and `why_ended` explains the end of one. Both report a
+physical obstacle if there is one, and a choice of the link policy otherwise. `LinkGeometry` holds
+their input: the positions of all sites at one instant, and the limits of the policy.
 """
 
 from __future__ import annotations
@@ -23,7 +24,9 @@ from protocols.types import SECOND, Instant
 
 @dataclass(frozen=True, slots=True, eq=False)
 class LinkGeometry:
-    """All sites of a sky at one instant, and the policy that limits links between them."""
+    """The positions and velocities of all sites at one instant, with the policy that
+    limits links.
+    """
 
     sky: Sky
     policy: LinkPolicy
@@ -33,10 +36,11 @@ class LinkGeometry:
 
     @classmethod
     def of(cls, sky: Sky, policy: LinkPolicy, at: Instant) -> LinkGeometry:
+        """Propagate a constellation to the instant `at` and return its geometry."""
         return cls(sky, policy, at, *sky.states(at))
 
     def why_apart(self, a: int, b: int) -> str | None:
-        """Why geometry forbids a link between two sites; None where it does not."""
+        """Return the physical reason why two sites cannot link, or None if they can."""
         if a > b:
             a, b = b, a
         if self.sky.kinds[b] == "satellite":
@@ -46,7 +50,7 @@ class LinkGeometry:
         return self._why_no_radio(a, b)
 
     def elevation_deg(self, satellite: int, station: int) -> float:
-        """The elevation of a satellite over a station's horizon."""
+        """Return the elevation of a satellite above a ground station's horizon, in degrees."""
         away = self.positions[satellite] - self.positions[station]
         up = self.sky.zeniths(np.array([self.at]))[0][station - self.sky.n_satellites]
         return math.degrees(math.asin(float(away @ up) / float(np.linalg.norm(away))))
@@ -106,16 +110,15 @@ class LinkGeometry:
         for site, beam in ((a, away), (b, -away)):
             angle = math.degrees(math.acos(float(beam @ sun) / float(np.linalg.norm(away))))
             if angle < exclusion:
-                return (
-                    f"the Sun stands {angle:.1f} degrees beside the beam at {self.sky.names[site]}"
-                )
+                return f"the Sun is {angle:.1f} degrees from the beam at {self.sky.names[site]}"
         return None
 
 
 def why_ended(geometry: LinkGeometry, a: int, b: int) -> str | None:
-    """Why a contact that was open just before the instant of a geometry has ended.
+    """Explain why the contact between two sites ended at the instant `geometry.at`.
 
-    None where geometry allows it and the policy has fixed pairs.
+    Returns:
+        The reason, or None if neither the geometry nor the link policy accounts for the end.
     """
     reason = geometry.why_apart(a, b)
     policy = geometry.policy
@@ -127,15 +130,19 @@ def why_ended(geometry: LinkGeometry, a: int, b: int) -> str | None:
     periods = {"fitted": SLOT_NS, "nearest": policy.tick_ns, "own": policy.step_ns}
     if not ground and policy.isl in periods and geometry.at % periods[policy.isl] < SECOND:
         return "another peer was chosen"
-    return "elements so old leave no more of it sure" if policy.age_margin else None
+    return "it was shortened because the orbital elements are old" if policy.age_margin else None
 
 
 def why_unlinked(
     plan: ContactPlan, geometry: LinkGeometry | None, a: int, b: int, at: Instant
 ) -> str | None:
-    """Why a plan has no contact of two sites at an instant; None when it has one.
+    """Explain why a plan has no contact between two sites at an instant.
 
-    Without geometry (a plan of given contacts) the reason is the plan's alone.
+    Pass None as `geometry` for a plan without orbits, such as one built from a list of contacts.
+    The explanation then relies on the plan alone.
+
+    Returns:
+        The reason, or None if the sites are in contact.
     """
     if plan.open_contact(a, b, at) is not None:
         return None
@@ -149,17 +156,18 @@ def why_unlinked(
     if later is not None:
         return f"its contact begins in {(later - at) / SECOND:.1f} s"
     if geometry is None:
-        return "the plan has no contact of them"
+        return "the plan has no contact between them"
     if "ground" in (plan.kinds[a], plan.kinds[b]):
         return "in view, but its antennas point elsewhere"
     return _why_unpaired(plan, geometry.policy, (a, b), at)
 
 
 def _why_unpaired(plan: ContactPlan, policy: LinkPolicy, pair: tuple[int, int], at: Instant) -> str:
+    """Explain why the link policy did not pair two satellites that can see each other."""
     if policy.isl in ("plus-grid", "listed"):
-        return "in view, but no neighbours in the grid: their terminals are for others"
+        return "in view, but not neighbours in the grid: their terminals point at other satellites"
     if policy.links is not None:
-        return f"in view, but {policy.links} has not chosen them, or their terminals still turn"
+        return f"in view, but not chosen by {policy.links}, or their terminals are still turning"
     for site in pair:
         used = sum(
             plan.kinds[c.peer] == "satellite" and c.begin <= at < c.finish

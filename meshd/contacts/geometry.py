@@ -1,8 +1,8 @@
-"""When geometry allows a link: the line of sight, range, elevation, slew and the Sun.
+"""Visibility between sites: line of sight, range, elevation, slew rate and Sun exclusion.
 
-A `VisibilityModel` has the sites of a sky along a trajectory and the limits of a link policy. It
-answers for many pairs at once: their margins at an instant, and the intervals in which they are in
-view of each other.
+A `VisibilityModel` combines the trajectory of a constellation with the limits of a link policy. For
+many pairs of sites at once, it computes the margin at an instant (a number that is non-negative
+exactly when all limits are met) and the time intervals in which a link is possible.
 """
 
 from __future__ import annotations
@@ -29,24 +29,25 @@ from meshd.sky.sun import sun_direction
 from protocols.types import MILLISECOND, SECOND, Instant
 
 _NO_LIMIT = 2.0
-"""A sine or cosine that none exceeds."""
+"""A value greater than any sine or cosine, which disables the limit that it is used for."""
 
 
 @dataclass(frozen=True, slots=True)
 class VisibilityModel:
-    """Margins of pairs of sites along a trajectory, and when they are in view of each other.
+    """A model that computes when pairs of sites meet the geometric limits of a link policy.
 
-    After the elements of a few satellites have changed, their pairs are computed in a small scene
-    of their own, and all others in the scene as it was: nothing large is copied.
+    After the orbital elements of a few satellites have changed, their pairs are evaluated in a
+    small separate `Scene` and all other pairs in the original one. This avoids copying the large
+    arrays.
     """
 
     scene: Scene
-    """All sites, without the changes of elements since."""
+    """The states of all sites, excluding later element changes (`Trajectory.moved`)."""
     limits: LinkConstraints
     trajectory: Trajectory
 
     def margins(self, pairs: SitePairs, at: Instant) -> FloatArray:
-        """The margin of each pair at an instant; at least 0 where they may be linked."""
+        """Return each pair's margin at an instant, which is non-negative if a link is possible."""
         values = margins(self.scene, self.limits, pairs, at)
         changed = self._changed(pairs)
         if changed.any():
@@ -55,7 +56,7 @@ class VisibilityModel:
         return values
 
     def visible(self, pairs: SitePairs) -> Intervals:
-        """When the margin of each pair is at least 0, over the whole trajectory."""
+        """Return the intervals of the whole trajectory in which each pair can have a link."""
         changed = self._changed(pairs)
         if not changed.any():
             return visible_intervals(self.scene, self.limits, pairs)
@@ -70,12 +71,17 @@ class VisibilityModel:
         )
 
     def _changed(self, pairs: SitePairs) -> BoolArray:
+        """Return a mask of the pairs that include a satellite whose elements have changed."""
         moved = np.zeros(self.scene.positions.shape[1], dtype=bool)
         moved[list(self.trajectory.moved)] = True
         return moved[pairs.a] | moved[pairs.b]
 
     def _scene_of(self, pairs: SitePairs, rows: BoolArray) -> tuple[Scene, SitePairs]:
-        """The scene of these pairs' sites alone, and the pairs in its numbers."""
+        """Build a scene with only the sites of the pairs that the mask `rows` selects.
+
+        Returns:
+            The scene, and the selected pairs with their sites renumbered to index it.
+        """
         a = pairs.a[rows]
         b = pairs.b[rows]
         sites = np.unique(np.concatenate([a, b]))
@@ -93,10 +99,10 @@ class VisibilityModel:
 
 
 def visible_intervals(scene: Scene, limits: LinkConstraints, pairs: SitePairs) -> Intervals:
-    """When the margin of each pair is at least 0, over the whole scene.
+    """Return the intervals of a scene in which geometry allows each pair of sites to link.
 
-    The pairs are all lasers, or all ground links. Edges are on whole milliseconds, inside the true
-    interval by less than 1 ms.
+    `pairs` must hold either only laser links or only ground links. Interval boundaries are whole
+    milliseconds and lie less than 1 ms inside the true interval.
     """
     ground = bool(pairs.kind.size) and pairs.kind[0] == GROUND
     spans = (ground_edge_spans if ground else laser_edge_spans)(scene, limits, pairs)
@@ -110,7 +116,7 @@ def visible_intervals(scene: Scene, limits: LinkConstraints, pairs: SitePairs) -
     begin = np.concatenate([np.full(open_first.size, start), _up(edges.high[rising])])
     finish_pair = np.concatenate([open_last, edges.pair[~rising]])
     finish = np.concatenate([np.full(open_last.size, end), _down(edges.low[~rising])])
-    # Edges of one pair alternate, so the n-th begin belongs to the n-th finish.
+    # The starts and ends of a pair alternate, so its n-th start belongs to its n-th end.
     by_begin = np.lexsort((begin, begin_pair))
     by_finish = np.lexsort((finish, finish_pair))
     return without_empty(Intervals(begin_pair[by_begin], begin[by_begin], finish[by_finish]))
@@ -125,7 +131,10 @@ def _down(instants: IntArray) -> IntArray:
 
 
 def visibility_model_of(sky: Sky, policy: LinkPolicy, trajectory: Trajectory) -> VisibilityModel:
-    """The sites of a sky along a trajectory, with the stations' zeniths and the Sun."""
+    """Build the visibility model of a constellation for a trajectory and a link policy.
+
+    This adds each station's zenith and the direction of the Sun at the trajectory's sample times.
+    """
     knots = trajectory.knots()
     sun = np.zeros((knots.size, 1, 3))
     if policy.sun_exclusion_deg is not None:
@@ -138,9 +147,9 @@ def visibility_model_of(sky: Sky, policy: LinkPolicy, trajectory: Trajectory) ->
 
 
 def constraints_of(policy: LinkPolicy) -> LinkConstraints:
-    """The limits of a policy, as sines, cosines, km and rad/s.
+    """Convert the limits of a link policy to the sines, cosines, km and rad/s that kernels use.
 
-    All are floats: for a whole number the kernels would be compiled anew.
+    Every value is a float, because an int would make Numba compile the kernels a second time.
     """
     ground = policy.ground_range_max_km
     laser = policy.isl_range_max_km

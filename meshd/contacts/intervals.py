@@ -1,8 +1,9 @@
-"""Intervals of time for many pairs at once: intersect, merge and shrink them.
+"""Vectorised operations on the time intervals of many site pairs: intersect, merge and shrink.
 
-`Intervals` are columns sorted by (pair, begin). The last two functions say how much of an interval
-in view a link can use: what is left after terminals have found each other, and after a margin for
-the age of elements.
+`Intervals` stores the intervals as columns sorted by (pair, begin). `after_acquisition` and
+`shrink_by_element_age` reduce an interval of visibility to the part that a link can use. They
+subtract the time that laser terminals need to lock on, and a safety margin for old orbital
+elements.
 """
 
 from __future__ import annotations
@@ -23,41 +24,62 @@ from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration, Instant
 BoolArray: TypeAlias = NDArray[np.bool_]
 
 REACQUIRED_NS = 2 * MINUTE
+"""Link outage below which laser terminals only need the shorter `REACQUISITION_NS` to recover."""
+
 REACQUISITION_NS = 5 * SECOND
-"""Terminals that lost each other for less than REACQUIRED_NS need 2 to 5 s: the project's
-assumption, between fine pointing and a search.
+"""Maximum time that laser terminals need to lock on after an outage under `REACQUIRED_NS`.
+
+The project assumes 2 to 5 s, which lies between the times for fine pointing and for a full search.
 """
 
 LASER_MARGIN_NS_PER_DAY = 20 * SECOND
+"""Time trimmed from each end of a laser contact per day of age of the orbital elements.
+
+In Starlink catalogues of four days, one day of age moved 95% of the starts and ends of laser
+contacts by less than 20 s.
+"""
+
 GROUND_MARGIN_NS_PER_DAY = 10 * SECOND
-"""Measured on Starlink's catalogues of four days: a day of age moves 95% of laser edges by less
-than 20 s, and of the edges of ground passes by less than 10 s.
+"""Time trimmed from each end of a ground pass per day of age of the orbital elements.
+
+In Starlink catalogues of four days, one day of age moved 95% of the starts and ends of ground
+passes by less than 10 s.
 """
 
 AGE_MARGIN_MAX_NS: Duration = 2 * MINUTE
-"""Elements of a week are past prediction: more margin would not help them."""
+"""Maximum time trimmed from each end of a contact because its orbital elements are old.
+
+Elements that are a week old no longer give usable predictions, so a larger margin would not help.
+"""
 
 
 class Intervals(NamedTuple):
-    """Half-open intervals [begin, finish) of pairs, as columns: sorted by (pair, begin)."""
+    """Half-open time intervals [begin, finish) of site pairs, as columns sorted by (pair,
+    begin).
+    """
 
     pair: IntArray
+    """The pair that each interval belongs to: a row in a table of pairs, or a key `a * n + b`."""
     begin: IntArray
     finish: IntArray
 
 
 NO_INTERVALS = Intervals(*(np.zeros(0, dtype=np.int64) for _ in range(3)))
+"""The empty set of intervals."""
 
 
 def sorted_intervals(*parts: Intervals) -> Intervals:
-    """Several columns of intervals as one, in order."""
+    """Concatenate several sets of intervals and sort the result by (pair, begin)."""
     pair, begin, finish = (np.concatenate(column) for column in zip(*parts, strict=True))
     order = np.lexsort((begin, pair))
     return Intervals(pair[order], begin[order], finish[order])
 
 
 def intersect(left: Intervals, right: Intervals) -> Intervals:
-    """The times in both, pair by pair; either may have several intervals a pair."""
+    """Return the times that both sets of intervals cover, separately for each pair.
+
+    Either set may hold several intervals per pair.
+    """
     low = np.searchsorted(right.pair, left.pair, side="left")
     high = np.searchsorted(right.pair, left.pair, side="right")
     row = np.repeat(np.arange(left.pair.size), high - low)
@@ -69,7 +91,9 @@ def intersect(left: Intervals, right: Intervals) -> Intervals:
 
 
 def merge_adjacent(pieces: Intervals) -> Intervals:
-    """Pieces of one pair that follow each other without a gap, as one interval; in order."""
+    """Merge each pair's intervals that follow each other without a gap. The input must be
+    sorted.
+    """
     pair, begin, finish = pieces
     first = np.ones(pair.size, dtype=bool)
     first[1:] = (pair[1:] != pair[:-1]) | (begin[1:] != finish[:-1])
@@ -77,7 +101,7 @@ def merge_adjacent(pieces: Intervals) -> Intervals:
 
 
 def clip(intervals: Intervals, window: tuple[Instant, Instant]) -> Intervals:
-    """The parts of intervals that lie in a window."""
+    """Clip intervals to a (start, end) window, dropping those that lie outside it."""
     pair, begin, finish = intervals
     begin = np.maximum(begin, window[0])
     finish = np.minimum(finish, window[1])
@@ -85,19 +109,22 @@ def clip(intervals: Intervals, window: tuple[Instant, Instant]) -> Intervals:
 
 
 def shrink(intervals: Intervals, lead_ns: IntArray | int, tail_ns: IntArray | int = 0) -> Intervals:
-    """Intervals that begin so much later and finish so much earlier, without empty ones."""
+    """Start each interval `lead_ns` later and end it `tail_ns` earlier, dropping empty results."""
     pair, begin, finish = intervals
     return without_empty(Intervals(pair, begin + lead_ns, finish - tail_ns))
 
 
 def without_empty(intervals: Intervals) -> Intervals:
-    """The intervals that begin before they finish."""
+    """Drop the intervals whose length is zero or negative."""
     keep = intervals.begin < intervals.finish
     return Intervals(*(column[keep] for column in intervals))
 
 
 def is_member(values: IntArray, ordered: IntArray) -> BoolArray:
-    """Which values are in an ascending list: sooner than by `np.isin`, which sorts it again."""
+    """Return a mask of the `values` that occur in the ascending array `ordered`.
+
+    This is faster than `np.isin`, which would sort the array again.
+    """
     if not ordered.size:
         return np.zeros(values.size, dtype=bool)
     at = np.minimum(np.searchsorted(ordered, values), ordered.size - 1)
@@ -105,7 +132,11 @@ def is_member(values: IntArray, ordered: IntArray) -> BoolArray:
 
 
 def is_resumed(intervals: Intervals) -> BoolArray:
-    """Which intervals follow one of the same pair by less than REACQUIRED_NS; in order."""
+    """Return a mask of the intervals that resume a link after a short outage.
+
+    Such an interval starts less than `REACQUIRED_NS` after the end of the same pair's previous one.
+    The input must be sorted.
+    """
     pair, begin, finish = intervals
     follows = np.zeros(pair.size, dtype=bool)
     follows[1:] = (pair[1:] == pair[:-1]) & (begin[1:] - finish[:-1] < REACQUIRED_NS)
@@ -113,10 +144,10 @@ def is_resumed(intervals: Intervals) -> BoolArray:
 
 
 def after_acquisition(linked: Intervals, acquisition_ns: Duration) -> Intervals:
-    """The usable rest of links whose terminals have to find each other first.
+    """Remove the acquisition time, in which laser terminals lock on, from each interval's start.
 
-    Terminals that lost each other for less than REACQUIRED_NS (the Sun passed behind one) were
-    kept pointing by prediction, and need REACQUISITION_NS at most.
+    After an outage shorter than `REACQUIRED_NS`, such as the Sun passing behind one satellite, the
+    terminals have kept pointing at the predicted position and need at most `REACQUISITION_NS`.
     """
     return shrink(
         linked, np.where(is_resumed(linked), min(REACQUISITION_NS, acquisition_ns), acquisition_ns)
@@ -126,7 +157,10 @@ def after_acquisition(linked: Intervals, acquisition_ns: Duration) -> Intervals:
 def overlapping_rows(
     intervals: Intervals, starts: range, length: Duration
 ) -> Iterator[tuple[Instant, IntArray]]:
-    """Each start with the rows that reach into `length` from it. All rows are read once in 128."""
+    """Yield each `start` with the rows of the intervals that overlap [start, start + length).
+
+    For speed, the full table is scanned only once per 128 starts.
+    """
     for first in range(0, len(starts), 128):
         some = starts[first : first + 128]
         near = np.flatnonzero((intervals.begin < some[-1] + length) & (intervals.finish > some[0]))
@@ -142,10 +176,17 @@ def shrink_by_element_age(
     span: tuple[Instant, Instant],
     history: Mapping[int, Sequence[Elements]],
 ) -> Intervals:
-    """Intervals without the time at their edges that the age of elements makes uncertain.
+    """Trim both ends of each interval by the timing uncertainty that old orbital elements cause.
 
-    `epochs` has one instant a satellite; `span` is the time that was searched: its ends are no
-    edges.
+    The older elements of the two satellites determine the amount.
+
+    Args:
+        visible: The intervals, whose `pair` column indexes `pairs`.
+        pairs: The two sites and the link kind of each pair.
+        epochs: The epoch of each satellite's elements.
+        span: The period that was searched. An interval that is merely clipped by its start or end
+            is not trimmed there.
+        history: The element sets in epoch order, for the satellites that have several.
     """
     a = pairs.a[visible.pair]
     b = pairs.b[visible.pair]
@@ -162,9 +203,9 @@ def shrink_by_element_age(
 
     def margin(edge: IntArray, end_of_span: Instant) -> IntArray:
         age = np.maximum(age_of(a, edge), age_of(other, edge))
-        # In seconds of age, so that products stay well inside 64 bits.
-        doubt = np.minimum(age // SECOND * (rate // (24 * HOUR // SECOND)), AGE_MARGIN_MAX_NS)
-        doubt = -(-doubt // MILLISECOND) * MILLISECOND  # as all edges are: plan files need it
-        return np.where(edge == end_of_span, 0, doubt)
+        # Convert the age to seconds first, so that the product stays well within 64 bits.
+        trim = np.minimum(age // SECOND * (rate // (24 * HOUR // SECOND)), AGE_MARGIN_MAX_NS)
+        trim = -(-trim // MILLISECOND) * MILLISECOND  # plan files store whole milliseconds
+        return np.where(edge == end_of_span, 0, trim)
 
     return shrink(visible, margin(visible.begin, span[0]), margin(visible.finish, span[1]))

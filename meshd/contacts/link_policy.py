@@ -1,6 +1,8 @@
-"""Which pairs of sites may have a link, and when. Neighbours need the same policy: `code`.
+"""Link policies: the rules for which satellites and ground stations may link, and when.
 
-`policy_for` has the policy that suits a sky, `policy_with` the same with some rules changed.
+`policy_for` returns the default policy for a constellation, and `policy_with` overrides some of its
+settings. Neighbouring nodes must use the same policy, which they check by comparing
+`LinkPolicy.code`.
 """
 
 from __future__ import annotations
@@ -25,70 +27,106 @@ Lasers: TypeAlias = Literal["plus-grid", "fitted", "nearest", "listed"]
 Ground: TypeAlias = Literal["all", "highest", "longest"]
 
 BUILT_IN_ROUTING = "delay"
+"""The name by which users select the built-in routing rule, which minimises arrival time."""
 
 STEP_MIN_NS = 100 * MILLISECOND
+"""Minimum interval between calls of a user-defined link function (`LinkPolicy.step_ns`)."""
+
 STEP_MAX_NS = 24 * HOUR
+"""Maximum interval between calls of a user-defined link function (`LinkPolicy.step_ns`)."""
 
 FITTED_MAX = 120_000
-"""Up to so many satellites several shells are linked by default: it takes half a minute."""
+"""Maximum number of satellites for which a multi-shell constellation defaults to `fitted`.
+
+That policy links the shells to each other, which takes half a minute to compute at this size.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class LinkPolicy:
-    """The rules for links: lasers between satellites, radio to the ground.
+    """The rules for laser links between satellites and for radio links to ground stations.
 
-    `plus-grid` links each satellite with the two next in its plane and one in each neighbouring
-    plane. `fitted` selects lasting pairs among the satellites of a real catalogue, `nearest` the
-    nearest pairs anew at each aligned tick; both keep to `terminals` a satellite. `listed` takes
-    the pairs that came with the sky, `own` those that the function `links` gives at each step.
+    `isl` (inter-satellite links) names the method that selects pairs of satellites:
 
-    A laser needs `grazing_altitude_km` between its beam and the surface, no Sun within
-    `sun_exclusion_deg` of it, and a line of sight that turns slower than `slew_max_deg_s` (in
-    space, not in the frame of the satellite). It carries data `acquisition_ns` after it may begin.
-    A cross-plane laser is off while either end is beyond `cross_plane_latitude_max_deg`.
+    - `plus-grid` links each satellite to its two neighbours in its orbital plane and to one
+      satellite in each adjacent plane.
+    - `fitted` selects long-lived pairs among the satellites of a real catalogue.
+    - `nearest` selects the nearest pairs afresh at every multiple of `tick_ns`.
+    - `listed` uses the pairs that were loaded with the constellation.
+    - `own` uses the pairs that the user's function `links` returns at every multiple of `step_ns`.
 
-    A station has a link to every satellite above `min_elevation_deg`, or in each slot of 15 s to
-    as many as it has `antennas`: the `highest`, or those that stay `longest`. A
-    `ground_range_max_km` is the only limit of ground links, even through the Earth. With
-    `age_margin` contacts shrink as elements age.
+    A selected pair has a contact only while it also meets the geometric limits in the other fields.
+    A limit of None is disabled.
     """
 
     isl: Lasers | Literal["own"] = "plus-grid"
     terminals: int = 4
+    """Number of laser terminals per satellite, which limits `fitted`, `nearest` and `own`."""
     min_elevation_deg: float = 25.0
-    # 80 km: below, refraction and absorption bend and dim the beam (Hypatia, celestial use it).
+    """Minimum elevation of a satellite above a station's horizon for a ground link."""
     grazing_altitude_km: float = 80.0
+    """Minimum clearance between a laser beam and the Earth's surface.
+
+    Below 80 km, refraction bends the beam and absorption dims it. Hypatia and Celestial use the
+    same value.
+    """
     cross_plane_latitude_max_deg: float | None = None
+    """Latitude beyond which lasers between orbital planes are off, if either end exceeds it."""
     isl_range_max_km: float | None = None
+    """Maximum length of a laser link."""
     isl_range_min_km: float = 50.0
-    """For pairs that are selected: closer satellites pass faster than a terminal turns."""
+    """Minimum distance at which `fitted` and `nearest` select two satellites as a pair.
+
+    Closer satellites pass each other faster than a terminal can turn.
+    """
     slew_max_deg_s: float | None = None
+    """Maximum turn rate of a laser's line of sight, in inertial space (not the body frame)."""
     sun_exclusion_deg: float | None = None
+    """Minimum angle between a laser beam and the Sun."""
     acquisition_ns: Duration = 0
+    """Time that two laser terminals need to lock on before their link carries data."""
     age_margin: bool = False
+    """Whether contacts are shortened at both ends as the orbital elements get older."""
     isl_rate_bps: float = 100e9
     ground: Ground = "all"
+    """The method by which a ground station selects satellites.
+
+    `all` links to every satellite in view. The other methods give each antenna one satellite per 15
+    s slot: the `highest` ones, or those that stay in view `longest`.
+    """
     ground_range_max_km: float | None = None
+    """Maximum length of a ground link.
+
+    If set, it is the only limit: elevation is ignored, and a link may even pass through the Earth.
+    """
     antennas: int = 1
+    """Maximum number of simultaneous links per ground station, unless `ground` is `all`."""
     ground_rate_bps: float = 10e9
     tick_ns: Duration = 5 * MINUTE
+    """Interval at which short-lived laser pairs are reselected by `nearest` and `fitted`."""
     rules: int = SKY_RULES
-    """The numbered set of `meshd/sky/rules.py`."""
+    """Version of the rules that turn input files into links. See `meshd/sky/rules.py`."""
     links: UserFunction | None = None
+    """The user's function that selects laser pairs if `isl` is `own`, and None otherwise."""
     step_ns: Duration = 15 * SECOND
+    """Interval between calls of the user's `links` function."""
     routing: UserFunction | None = None
-    """The user's rule for packets on these links: a mesh shares it as it shares them."""
+    """The user's routing function, or None for the built-in routing.
+
+    It is part of the link policy because all nodes must agree on it, just as they do on the links.
+    """
 
     @property
     def name(self) -> str:
-        """Of its choice of lasers, as people write it."""
+        """The name of the method that selects laser pairs, as users write it."""
         return str(self.links or self.isl)
 
     @property
     def code(self) -> str:
-        """A short text, equal exactly when two policies are: the hello compares it.
+        """A short fingerprint of the policy, which neighbours compare in their handshake.
 
-        A setting that was added after release 0.1.0 enters only where it changes links.
+        Two codes are equal exactly when the policies are. For compatibility, a setting added after
+        release 0.1.0 is included only if it affects the links.
         """
         values = {field.name: getattr(self, field.name) for field in fields(self)}
         if self.rules == 1 or self.isl in ("plus-grid", "listed"):
@@ -102,19 +140,27 @@ class LinkPolicy:
 
 
 def function_digests(code: str) -> dict[str, str]:
-    """The digests of the user's functions in the code of a policy: `links`, `routing`."""
+    """Extract the digests of the user's functions from a policy fingerprint (`LinkPolicy.code`).
+
+    The result has the keys "links" and "routing" if the policy uses those functions.
+    """
     return {name: digest for name, _, digest in (p.partition("=") for p in code.split(";")[2:])}
 
 
 def policy_for(sky: Sky) -> LinkPolicy:
-    """The policy that suits a sky: +Grid for a Walker shell, `fitted` for a real catalogue and for
-    several shells, which +Grid would not link with each other.
+    """Return the default link policy for a constellation.
 
-    A sky that came with its links keeps them. Beyond FITTED_MAX satellites shells are not linked.
-    Real terminals take some seconds to find each other (12 s at best, reported from SpaceX's talk
-    at SPIE 2024), do not follow a peer that passes fast, and are blinded by the Sun; the shells of
-    papers model none of this. Star shells switch their cross-plane lasers off beyond 70 degrees,
-    where neighbours swap sides faster than a terminal slews (Iridium does so at about 68).
+    A constellation that was loaded with its own links keeps them (`listed`). A single Walker shell
+    gets +Grid, and a cluster of satellites gets `nearest`. A real catalogue gets `fitted`. So do
+    several shells, which +Grid would not link to each other, unless they have more than
+    `FITTED_MAX` satellites: then they get +Grid and stay separate.
+
+    Only real catalogues get realistic terminals, because the shells in papers are modelled without
+    them. Real terminals take seconds to lock on (12 s at best, as reported from SpaceX's talk at
+    SPIE 2024), cannot track a peer that passes quickly, and are blinded by the Sun.
+
+    Walker star shells switch off their cross-plane lasers beyond 70 degrees of latitude, where
+    neighbours swap sides faster than a terminal can slew. Iridium does so at about 68 degrees.
     """
     if sky.wiring is not None:
         return LinkPolicy(
@@ -145,9 +191,15 @@ def policy_for(sky: Sky) -> LinkPolicy:
 
 
 def policy_with(sky: Sky, rules: Mapping[str, Any]) -> LinkPolicy:
-    """The policy that suits a sky with some fields changed; a rule that is None changes nothing.
+    """Return the default link policy for a constellation, with some settings overridden.
 
-    `isl` and `routing` may be a `UserFunction`. Raises InputError "bad-policy".
+    Args:
+        sky: The constellation.
+        rules: New values by `LinkPolicy` field name. A value of None keeps the default. `isl` and
+            `routing` may be a `UserFunction`.
+
+    Raises:
+        InputError: "bad-policy" if a setting is unknown or its value is invalid.
     """
     given = {name: value for name, value in rules.items() if value is not None}
     known = [field.name for field in fields(LinkPolicy)]
@@ -157,20 +209,25 @@ def policy_with(sky: Sky, rules: Mapping[str, Any]) -> LinkPolicy:
     if isinstance(given.get("isl"), UserFunction):
         given |= {"isl": "own", "links": given["isl"]}
     elif "step_ns" in given:
-        raise InputError("bad-policy", "step is for links of your own: add isl=FILE.py:FUNCTION")
+        message = "step only applies to a link function of your own: add isl=FILE.py:FUNCTION"
+        raise InputError("bad-policy", message)
     given["routing"] = routing_of(given.get("routing"))
     default = policy_for(sky)
     if given.get("isl", default.isl) != default.isl:
-        # The limit is for +Grid's cross-plane lasers, not for pairs that are selected otherwise.
+        # The default latitude limit is meant only for the cross-plane lasers of +Grid.
         default = replace(default, cross_plane_latitude_max_deg=None)
     if "min_elevation_deg" in given:
-        # With a maximum range the elevation would not count.
+        # A maximum ground range would override the elevation that the user asked for.
         default = replace(default, ground_range_max_km=None)
     return check_policy(replace(default, **given))
 
 
 def routing_of(rule: UserFunction | str | None) -> UserFunction | None:
-    """None for the built-in rule. Raises InputError "bad-policy" for any other name."""
+    """Convert a routing setting to the user's function, or to None for the built-in routing.
+
+    Raises:
+        InputError: "bad-policy" if `rule` is a string other than `BUILT_IN_ROUTING`.
+    """
     if not isinstance(rule, str):
         return rule
     if rule != BUILT_IN_ROUTING:
@@ -184,9 +241,12 @@ def _no_rule(name: str, known: Iterable[str]) -> str:
 
 
 def rules_of(texts: Iterable[str]) -> dict[str, Any]:
-    """Rules as people write them, `isl_range_max_km=5000` or `acquisition=15s`, by field.
+    """Parse settings such as `isl_range_max_km=5000` or `acquisition=15s` into a dict.
 
-    Raises InputError "bad-policy".
+    The keys are `LinkPolicy` field names. A duration is written without its field's `_ns` suffix.
+
+    Raises:
+        InputError: "bad-policy" if a setting is unknown or its value has the wrong type.
     """
     types = get_type_hints(LinkPolicy) | {"isl": Lasers, "routing": Literal["delay"]}
     del types["links"]
@@ -221,11 +281,15 @@ def _check_names(policy: LinkPolicy) -> None:
 
 
 def check_policy(policy: LinkPolicy) -> LinkPolicy:
-    """The same policy, if its rules are possible; raises InputError "bad-policy"."""
+    """Validate a link policy and return it unchanged.
+
+    Raises:
+        InputError: "bad-policy" if a method name is unknown or a value is out of range.
+    """
     p = policy
     _check_names(p)
     if not 1 <= p.rules <= SKY_RULES:
-        raise InputError("bad-policy", f"the sets of rules are 1 to {SKY_RULES}, not {p.rules}")
+        raise InputError("bad-policy", f"rules must be from 1 to {SKY_RULES}, not {p.rules}")
     limits = (
         p.cross_plane_latitude_max_deg,
         p.isl_range_max_km,
@@ -239,17 +303,21 @@ def check_policy(policy: LinkPolicy) -> LinkPolicy:
     if not all(map(math.isfinite, numbers)):
         raise InputError("bad-policy", f"a limit of the link policy is not finite: {p.code}")
     if not -5.0 <= p.min_elevation_deg < 90.0:
-        raise InputError("bad-policy", f"lowest elevation {p.min_elevation_deg} is not in [-5, 90)")
+        raise InputError(
+            "bad-policy", f"the minimum elevation must be in [-5, 90), not {p.min_elevation_deg}"
+        )
     if not (1 <= p.terminals <= 8 and 1 <= p.antennas <= 64):
         raise InputError(
-            "bad-policy", "a satellite has 1 to 8 terminals, a station 1 to 64 antennas"
+            "bad-policy", "a satellite must have 1 to 8 terminals, and a station 1 to 64 antennas"
         )
     if not 0 <= p.acquisition_ns <= 10 * MINUTE:
-        raise InputError("bad-policy", "acquisition takes 0 to 10 minutes")
+        raise InputError("bad-policy", "the acquisition time must be from 0 to 10 minutes")
     if not STEP_MIN_NS <= p.step_ns <= STEP_MAX_NS or p.step_ns % MILLISECOND:
-        raise InputError("bad-policy", "the step is 100ms to 24h, in whole milliseconds")
+        raise InputError("bad-policy", "the step must be from 100ms to 24h, in whole milliseconds")
     if p.tick_ns % (30 * SECOND):
-        raise InputError("bad-policy", "the tick is a multiple of 30 s, where states are known")
+        raise InputError(
+            "bad-policy", "the tick must be a multiple of 30 s, the orbit sampling step"
+        )
     if p.isl_rate_bps <= 0 or p.ground_rate_bps <= 0 or p.tick_ns <= 0:
-        raise InputError("bad-policy", "rates and the tick are more than 0")
+        raise InputError("bad-policy", "the link rates and the tick must be greater than 0")
     return policy

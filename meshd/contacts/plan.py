@@ -1,8 +1,9 @@
-"""The contact plan: every predicted contact of a window, and the light time between sites.
+"""The contact plan: all predicted contacts of a time window, and light times between sites.
 
-A `ContactPlan` never changes; new elements make a new plan. All nodes of a process with the same
-sky, policy and window share one (compare `digest`), with what is computed from it: `cache`.
-`build_plan` predicts a plan from a sky; `plan_from_contacts` makes one of given contacts.
+A `ContactPlan` is immutable, so new orbital elements produce a new plan. All nodes in a process
+that have the same constellation, link policy and window (and thus the same `digest`) share one
+plan, including the derived results in its `cache`. `build_plan` predicts a plan from a
+constellation, and `plan_from_contacts` makes one from an explicit list of contacts.
 """
 
 from __future__ import annotations
@@ -24,18 +25,26 @@ from meshd.sky.timescale import DAY
 from protocols.types import Duration, Instant
 
 CONTACTS_MAX = 5_000_000
+"""Maximum number of contacts in a plan that is predicted or read from a file."""
 
 SPAN_MAX_NS = 31 * DAY
-"""Of one question. By then the elements of a low orbit are off by hundreds of kilometres."""
+"""Maximum time span that a single query about contacts or routes may cover.
+
+After this long, the predicted position in a low orbit is off by hundreds of kilometres.
+"""
 
 WHOLE = "whole"
-"""The `cache` of a plan that lacks failed links has the plan with all of them under this key."""
+"""The key in `ContactPlan.cache` under which a plan without failed links keeps the full plan.
+
+It is set only in plans that were made by removing the failed links from another plan.
+"""
 
 LightTime: TypeAlias = Callable[[int, int, Instant], Duration]
+"""A function from (site a, site b, departure time) to the one-way light time in nanoseconds."""
 
 
 class Contact(NamedTuple):
-    """One link's interval [begin, finish), seen from one end: `peer` is the site at the other."""
+    """A time interval [begin, finish) in which a site can link to the site with index `peer`."""
 
     peer: int
     begin: Instant
@@ -45,17 +54,20 @@ class Contact(NamedTuple):
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ContactPlan:
-    """Contacts as columns sorted by (begin, a, b), a < b, over the window [start, end).
+    """All predicted contacts between satellites and ground stations in the window [start, end).
 
-    A contact that is open at an edge of the window is cut there and not marked: `begin == start`
-    may have begun before, `finish == end` may go on. `sites_failed` lists satellites that could not
-    be propagated and so have no contacts. Sites are indices into `names`. Records of one site's
-    contacts are made when first needed.
+    A contact is a time interval in which two sites can have a link. Contacts are stored as the
+    parallel arrays `a`, `b`, `begin`, `finish` and `rate_bps`, sorted by (begin, a, b). Sites are
+    indices into `names`, and a < b. The `Contact` records of a site are created on first use.
+
+    A contact that extends beyond the window is clipped without being marked: one with `begin ==
+    start` may have begun earlier, and one with `finish == end` may continue.
     """
 
     sky_digest: str
     policy_code: str
     digest: str
+    """The SHA-256 (hex) of the plan's inputs: the constellation, link policy and window."""
     names: tuple[str, ...]
     kinds: tuple[Kind, ...]
     start: Instant
@@ -66,12 +78,15 @@ class ContactPlan:
     finish: IntArray
     rate_bps: FloatArray
     trajectory: Trajectory | None
+    """The positions of all sites over the window, or None if the plan has no orbits."""
     sites_failed: tuple[PropagationFailure, ...]
+    """The satellites whose orbits could not be propagated, and which therefore have no contacts."""
     light_time_ns: LightTime = field(repr=False)
-    """(a, b, at) -> ns: distance between two sites at the instant of departure, over c.
+    """The function `(a, b, at)` that returns the one-way light time between two sites in ns.
 
-    The one light-time function: routers, links and simulators all call it. Raises ValueError
-    outside the trajectory, which goes a step (30 s) beyond the window.
+    This is their distance at the departure time `at`, divided by the speed of light. Routers, links
+    and simulators all use this one function. It raises ValueError outside the trajectory, which
+    extends one step (30 s) beyond the window.
     """
     _index: Mapping[str, int] = field(repr=False)
     _sites: Mapping[str, int] = field(repr=False)
@@ -80,9 +95,9 @@ class ContactPlan:
     _by_peer: dict[int, dict[int, tuple[Contact, ...]]] = field(repr=False)
     _changes: dict[int, tuple[Instant, ...]] = field(repr=False)
     cache: dict[str, Any] = field(repr=False)
-    """What is computed from the plan, once for all that share it, by the name of the result."""
+    """Results derived from the plan, by name, so that all its users compute each only once."""
     routing: UserFunction | None = None
-    """The user's rule for packets over this plan; None for the earliest arrival."""
+    """The user's routing function for this plan, or None to route by earliest arrival."""
 
     @property
     def n_sites(self) -> int:
@@ -93,18 +108,22 @@ class ContactPlan:
         return int(self.a.size)
 
     def index_of(self, name: str) -> int:
-        """The site of this name, whatever its case; NotFound "unknown-site" offers the nearest."""
+        """Return the index of the site with this name, ignoring case.
+
+        Raises:
+            NotFound: "unknown-site" if there is no such site. The message suggests similar names.
+        """
         site = self._index.get(fold(name))
         if site is None:
             raise not_found("unknown-site", "site", name, self.names)
         return site
 
     def site_of(self, name: str) -> int | None:
-        """The site of exactly this name, or None."""
+        """Return the index of the site with exactly this name, or None if there is none."""
         return self._sites.get(name)
 
     def contacts_of(self, site: int) -> tuple[Contact, ...]:
-        """All contacts of one site, sorted by begin, then peer."""
+        """Return all contacts of a site, sorted by start time and then by peer."""
         contacts = self._by_site.get(site)
         if contacts is None:
             rows = self._rows.of(site)
@@ -116,19 +135,22 @@ class ContactPlan:
         return contacts
 
     def all_contacts(self) -> Iterator[tuple[int, int, Instant, Instant, float]]:
-        """Every contact as (a, b, begin, finish, rate_bps), in the order of the columns."""
+        """Iterate over all contacts as (a, b, begin, finish, rate_bps), sorted by (begin, a, b)."""
         columns = (self.a, self.b, self.begin, self.finish, self.rate_bps)
         return zip(*(column.tolist() for column in columns), strict=True)
 
     def intervals_by_pair(self) -> dict[tuple[int, int], list[tuple[Instant, Instant]]]:
-        """[begin, finish) of every contact by its sites, pairs in order of their first contact."""
+        """Return the (begin, finish) times of all contacts, grouped by their pair of sites.
+
+        Pairs appear in the order of their first contact.
+        """
         by_pair: dict[tuple[int, int], list[tuple[Instant, Instant]]] = {}
         for a, b, begin, finish, _ in self.all_contacts():
             by_pair.setdefault((a, b), []).append((begin, finish))
         return by_pair
 
     def contacts_between(self, a: int, b: int) -> tuple[Contact, ...]:
-        """All contacts of a pair in time order; `peer` is `b`."""
+        """Return all contacts between two sites in time order, each with `b` as its `peer`."""
         peers = self._by_peer.get(a)
         if peers is None:
             by_peer: dict[int, list[Contact]] = {}
@@ -139,27 +161,28 @@ class ContactPlan:
         return peers.get(b, ())
 
     def open_contact(self, a: int, b: int, at: Instant) -> Contact | None:
-        """The contact of a pair that is open at an instant, seen from `a`, or None."""
+        """Return the contact from site `a` to site `b` that is active at `at`, or None."""
         for contact in self.contacts_between(a, b):
             if contact.begin <= at < contact.finish:
                 return contact
         return None
 
     def open_at(self, at: Instant) -> list[tuple[int, int]]:
-        """The pairs (a < b) in contact at an instant, in order."""
+        """Return the sorted pairs of sites (a, b), with a < b, that are in contact at `at`."""
         rows = self.open_rows(at)
         return sorted(zip(self.a[rows].tolist(), self.b[rows].tolist(), strict=True))
 
     def open_rows(self, at: Instant) -> IntArray:
-        """The rows of the contacts that are open at an instant."""
+        """Return the indices, into the plan's arrays, of the contacts that are active at `at`."""
         return np.flatnonzero((self.begin <= at) & (at < self.finish))
 
     def snapshot(self, at: Instant) -> Any:
-        """A networkx Graph of the contacts open at an instant.
+        """Return the topology at an instant as a `networkx.Graph`.
 
-        Nodes are names with `kind` and `site`; edges carry `delay_ns` and `rate_bps`.
+        Its nodes are site names, with the attributes `kind` and `site` (the index). Its edges are
+        the active contacts, with the attributes `delay_ns` and `rate_bps`.
         """
-        import networkx  # slow to import: ten times what a search takes
+        import networkx  # imported late: this takes ten times as long as a route search
 
         graph = networkx.Graph(at=at)
         for site, (name, kind) in enumerate(zip(self.names, self.kinds, strict=True)):
@@ -174,7 +197,7 @@ class ContactPlan:
         return graph
 
     def next_change(self, site: int, at: Instant) -> Instant | None:
-        """The first instant after `at` when a contact of this site begins or finishes, or None."""
+        """Return the first instant after `at` at which a site's contact starts or ends, or None."""
         changes = self._changes.get(site)
         if changes is None:
             edges = {edge for c in self.contacts_of(site) for edge in (c.begin, c.finish)}
@@ -184,7 +207,7 @@ class ContactPlan:
 
 
 class ContactColumns(NamedTuple):
-    """Contacts from which a plan is assembled, in any order, a < b."""
+    """Unsorted contacts as parallel arrays, with a < b, from which `assemble` builds a plan."""
 
     a: IntArray
     b: IntArray
@@ -194,7 +217,7 @@ class ContactColumns(NamedTuple):
 
 
 class PlanHeader(NamedTuple):
-    """The sky, policy and window of a plan."""
+    """The fields that identify a contact plan: its constellation, link policy and time window."""
 
     sky_digest: str
     policy_code: str
@@ -206,7 +229,10 @@ class PlanHeader(NamedTuple):
 
 
 class _Rows(NamedTuple):
-    """The rows of each site, by begin, then peer; of site s: row[first[s]:first[s + 1]]."""
+    """An index from each site to its rows in the plan, in compressed sparse row (CSR) form.
+
+    The rows of site s are `row[first[s]:first[s + 1]]`, sorted by start time and then by peer.
+    """
 
     first: IntArray
     row: IntArray
@@ -223,7 +249,10 @@ def assemble(
     sites_failed: tuple[PropagationFailure, ...] = (),
     like: ContactPlan | None = None,
 ) -> ContactPlan:
-    """A plan of these contacts, sorted and indexed; a plan `like` it lends its index of names."""
+    """Sort and index contacts to build a `ContactPlan`.
+
+    `like` may be an existing plan with the same sites, whose name lookup tables are then reused.
+    """
     order = np.lexsort((columns.b, columns.a, columns.begin))
     a = columns.a[order].astype(np.int32)
     b = columns.b[order].astype(np.int32)
@@ -249,7 +278,10 @@ def assemble(
 
 
 def plan_with_rows(plan: ContactPlan, rows: IntArray) -> ContactPlan:
-    """A plan with some contacts of another, and its sites, window and digest."""
+    """Return a copy of a plan that holds only the contacts with the indices `rows`.
+
+    The copy keeps the sites, window, routing function and digest, but starts with an empty cache.
+    """
     header = PlanHeader(
         plan.sky_digest, plan.policy_code, plan.digest, plan.names, plan.kinds, plan.start, plan.end
     )
@@ -261,12 +293,15 @@ def plan_with_rows(plan: ContactPlan, rows: IntArray) -> ContactPlan:
 
 
 def plan_digest(sky_digest: str, policy_code: str, start: Instant, end: Instant) -> str:
-    """sha256 (hex) over all that a plan follows from."""
+    """Return the SHA-256 (hex) of the inputs that determine a contact plan."""
     return hashlib.sha256(f"{sky_digest}|{policy_code}|{start}|{end}".encode()).hexdigest()
 
 
 def _rows_of(a: np.ndarray, b: np.ndarray, sites: int) -> _Rows:
-    """Rows of the columns by site. Sorted by (begin, a, b), a site's are so by (begin, peer)."""
+    """Index the contacts (a, b) by site.
+
+    The contacts are sorted by (begin, a, b), so each site's rows come out sorted by (begin, peer).
+    """
     count = np.arange(a.size)
     site = np.concatenate([a, b])
     row = np.concatenate([count, count])
@@ -277,13 +312,15 @@ def _rows_of(a: np.ndarray, b: np.ndarray, sites: int) -> _Rows:
 
 @dataclass(frozen=True, slots=True)
 class FixedLightTimes:
-    """Light times that do not change: that of `by_pair`, lower site first, or `otherwise_ns`.
+    """A light time function for sites whose distances do not change.
 
-    Kernels can search a plan with these, like one with positions.
+    Unlike an arbitrary function, it lets the compiled route searches work on a plan without orbits.
     """
 
     otherwise_ns: Duration
+    """The light time of every pair that is not in `by_pair`."""
     by_pair: Mapping[tuple[int, int], Duration] = field(default_factory=dict)
+    """The light times of individual pairs, keyed by (lower site index, higher site index)."""
 
     def __call__(self, a: int, b: int, at: Instant) -> Duration:
         return self.by_pair.get((a, b) if a < b else (b, a), self.otherwise_ns)
@@ -296,11 +333,14 @@ def plan_from_contacts(
     window: tuple[Instant, Instant] | None = None,
     names: Sequence[str] = (),
 ) -> ContactPlan:
-    """A plan of given contacts (a, b, begin, finish) and a given light time.
+    """Build a plan without orbits from an explicit list of contacts, each with a rate of 10 Gb/s.
 
-    Sites are named `n0`, `n1`... unless named; rates are 10 Gb/s; the window is what the contacts
-    span unless given. `light_time_ns` is one number for every pair, or a function of
-    (a, b, instant).
+    Args:
+        kinds: Whether each site is a satellite or a ground station.
+        contacts: The contacts as (a, b, begin, finish), where a and b index `kinds`.
+        light_time_ns: One light time for all pairs, or a function of (a, b, instant).
+        window: The plan's (start, end). By default, the time that the contacts span.
+        names: The names of the sites. By default `n0`, `n1` and so on.
     """
     rows = sorted((min(a, b), max(a, b), begin, finish) for a, b, begin, finish in contacts)
     table = np.array(rows, dtype=np.int64).reshape(-1, 4)

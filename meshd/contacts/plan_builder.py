@@ -1,8 +1,8 @@
-"""Predicts a contact plan from a sky and a link policy, anew or from the plan at hand.
+"""Prediction of a contact plan from a constellation and a link policy.
 
-`build_plan` makes a plan, `update_plan` the one after a satellite's elements have changed. Both go
-through a `PlanBuilder`: what a plan is made of, cached beside it so that the next plan need not
-begin afresh.
+`build_plan` computes a whole plan, and `update_plan` patches one after a satellite's orbital
+elements have changed. Both use a `PlanBuilder`, which holds the intermediate results. It is kept in
+the plan's cache so that the next plan can reuse them.
 """
 
 from __future__ import annotations
@@ -49,10 +49,13 @@ from protocols.errors import InputError
 from protocols.types import Duration, Instant
 
 SELECTING = ("fitted", "nearest", "own")
-"""Policies that select pairs of satellites for a while; the others have fixed ones."""
+"""The laser policies whose pairs of satellites change over time. The others have fixed pairs."""
 
 _BUILDER = "builder"  # of a plan, in its cache
+"""The key in `ContactPlan.cache` under which a plan keeps its `PlanBuilder`."""
+
 _PAIRS_AT_ONCE = 100_000
+"""Number of (satellite, station) pairs that are searched for passes in one batch."""
 
 
 def build_plan(
@@ -64,13 +67,21 @@ def build_plan(
     *,
     lasers: bool = True,
 ) -> ContactPlan:
-    """Every contact of a sky under a policy in the window [start, end).
+    """Predict all contacts of a constellation under a link policy in the window [start, end).
 
-    Edges are whole milliseconds, inside the true ones by less than 1 ms. The same sky, policy and
-    window give the same plan on every node; `digest` is sha256 (hex) over them. What was computed
-    for a `known` plan of the same sky and policy is used again. Raises InputError "bad-window" or
-    "bad-policy" (`plus-grid` over a catalogue, which has no slots; `listed` over a sky without
-    links of its own). Without `lasers` it has ground links alone.
+    The result is deterministic: the same constellation, policy and window give the same plan on
+    every node. Contacts start and end on whole milliseconds, less than 1 ms inside the true
+    interval.
+
+    Args:
+        known: An earlier plan. If it has the same constellation and policy, its orbit states and
+            pair selections are reused.
+        lasers: If false, the plan contains only ground links.
+
+    Raises:
+        InputError: "bad-window" if the window is empty, and "plan-too-large" if there are more than
+            `CONTACTS_MAX` contacts. "bad-policy" if the policy is invalid, is `plus-grid` for a
+            catalogue (which has no slots), or is `listed` for a constellation without links.
     """
     check_policy(policy)
     if not start < end:
@@ -79,7 +90,7 @@ def build_plan(
         raise InputError("bad-policy", "plus-grid needs planes and slots; a catalogue has none")
     if policy.isl == "listed" and sky.wiring is None:
         raise InputError(
-            "bad-policy", "listed needs a sky that comes with its links; this has none"
+            "bad-policy", "listed needs a constellation that comes with links; this one has none"
         )
     sky = sky.during(start, end)
     last = None
@@ -99,14 +110,16 @@ def build_plan(
 
 
 def update_plan(plan: ContactPlan, satellite: int, elements: Elements) -> ContactPlan:
-    """The plan after one satellite's elements have changed: what `build_plan` of the new sky gives.
+    """Return a plan patched for one satellite's new elements, equal to a full `build_plan`.
 
-    Only contacts of this satellite, and of pairs that are selected differently because of it, are
-    computed. Raises InputError "bad-plan" for a plan that was not predicted here from elements.
+    Only the satellite's contacts, and those of pairs whose selection changes, are recomputed.
+
+    Raises:
+        InputError: "bad-plan" if the plan was not predicted from elements in this process.
     """
     last = _builder_of(plan)
     if last is None or not isinstance(last.sky.satellites, Sgp4):
-        raise InputError("bad-plan", "only a plan predicted from elements can be mended")
+        raise InputError("bad-plan", "only a plan predicted from elements can be updated")
     sky = last.sky.with_elements(satellite, elements)
     satellites = sky.satellites
     assert isinstance(satellites, Sgp4)
@@ -127,7 +140,7 @@ def update_plan(plan: ContactPlan, satellite: int, elements: Elements) -> Contac
     parts = [builder.laser_contacts(LaserPairs(pairs.a[new], pairs.b[new], pairs.cross[new]))]
     if last.policy.ground == "all":
         parts += builder.ground_contacts(np.array([satellite]))
-    else:  # a station that turned to it dropped another
+    else:  # a station that now selects this satellite drops another one
         old |= ~laser
         parts += builder.ground_contacts(np.arange(n))
     kept = ContactColumns(
@@ -144,7 +157,10 @@ def update_plan(plan: ContactPlan, satellite: int, elements: Elements) -> Contac
 
 
 def sky_of(plan: ContactPlan) -> Sky | None:
-    """The sky that a plan was predicted from; None for a plan that was read or given."""
+    """Return the constellation from which a plan was predicted.
+
+    Returns None for a plan that was read from a file or built from a list of contacts.
+    """
     builder = _builder_of(plan)
     return None if builder is None else builder.sky
 
@@ -156,7 +172,7 @@ def _builder_of(plan: ContactPlan) -> PlanBuilder | None:
 
 @dataclass(frozen=True)
 class PlanBuilder:
-    """What a plan is made of."""
+    """The inputs and intermediate results from which the contacts of one plan are computed."""
 
     sky: Sky
     policy: LinkPolicy
@@ -171,18 +187,21 @@ class PlanBuilder:
 
     @cached_property
     def selected(self) -> Intervals:
-        """Pairs that the policy selects, as a * n + b, and when; empty where pairs are fixed."""
+        """The intervals in which the policy selects each laser pair; empty if pairs are fixed.
+
+        A pair of satellites (a, b) has the key `a * n + b`, where n is the number of satellites.
+        """
         if self.policy.isl not in SELECTING:
             return NO_INTERVALS
         span = (self.window[0] - _reach(self.policy)[0], self.window[1])
         if self.policy.links is not None:
             return own_runs(self.sky, self.policy, *span)
         lasting = self.selections.runs(*span) if self.policy.isl == "fitted" else NO_INTERVALS
-        # A pair may be a passing one up to where it is lasting: one contact, not two.
+        # A short-lived pair can turn into a long-lived one. Merge the two into a single contact.
         return merge_adjacent(sorted_intervals(lasting, self.nearest.runs(*span, lasting)))
 
     def laser_pairs(self) -> LaserPairs:
-        """The pairs of satellites that may have a laser at some time."""
+        """Return the pairs of satellites that the policy selects at any time in the window."""
         if self.policy.isl == "plus-grid":
             return grid_pairs(self.sky.shells)
         if self.policy.isl == "listed" and self.sky.wiring is not None:
@@ -193,7 +212,7 @@ class PlanBuilder:
         return LaserPairs(keys // n, keys % n, np.ones(keys.size, dtype=bool))
 
     def laser_contacts(self, pairs: LaserPairs) -> ContactColumns:
-        """Every contact of these pairs, in order."""
+        """Compute the usable laser contacts of some pairs, sorted by pair and start time."""
         policy = self.policy
         visible = self._visible(pairs.site_pairs())
         if policy.isl in SELECTING:
@@ -207,9 +226,10 @@ class PlanBuilder:
         return self._contacts(pairs.a, pairs.b, usable, policy.isl_rate_bps)
 
     def ground_contacts(self, satellites: IntArray) -> list[ContactColumns]:
-        """The contacts of some satellites with the ground.
+        """Compute the contacts between the given satellites and all ground stations, in batches.
 
-        A station that selects its satellites needs all of them.
+        Unless the ground policy is `all`, `satellites` must hold every satellite, because each
+        station chooses among them.
         """
         stations = self.sky.n_satellites + np.arange(len(self.sky.stations))
         if self.policy.ground != "all":
@@ -249,7 +269,11 @@ class PlanBuilder:
         failures: tuple[PropagationFailure, ...],
         like: ContactPlan | None = None,
     ) -> ContactPlan:
-        """The plan of these contacts, with this builder in its cache."""
+        """Assemble contacts into a plan, and store this builder in the plan's cache.
+
+        Raises:
+            InputError: "plan-too-large" if there are more than `CONTACTS_MAX` contacts.
+        """
         sky = self.sky
         policy = self.policy
         columns = ContactColumns(*(np.concatenate(column) for column in zip(*parts, strict=True)))
@@ -266,12 +290,16 @@ class PlanBuilder:
 
 
 def _reach(policy: LinkPolicy) -> tuple[Duration, Duration, Duration]:
-    """How long before a window the first links may begin that become usable in it; and how far
-    geometry is needed before and after the window."""
-    doubt = AGE_MARGIN_MAX_NS if policy.age_margin else 0
-    lead = policy.acquisition_ns + doubt
+    """Return how far beyond its window the computation of a plan has to look.
+
+    Returns:
+        Three durations: how long before the window a link may begin that only becomes usable inside
+            it, and how long before and how long after the window positions are needed.
+    """
+    age_margin = AGE_MARGIN_MAX_NS if policy.age_margin else 0
+    lead = policy.acquisition_ns + age_margin
     before = max(lead, lead_ns(policy))
-    after = max(doubt, lead_ns(policy))
+    after = max(age_margin, lead_ns(policy))
     if policy.isl in SELECTING:
         before = max(before, lead + STAY_NS)
         after = max(after, STAY_NS)
@@ -279,7 +307,7 @@ def _reach(policy: LinkPolicy) -> tuple[Duration, Duration, Duration]:
 
 
 def _differing(before: Intervals, after: Intervals) -> IntArray:
-    """The pairs whose intervals are not the same in both, in order."""
+    """Return the ascending keys of the pairs whose intervals differ between the two sets."""
     pairs = differing_pairs(PairIntervals(*before), PairIntervals(*after))
     return np.asarray(pairs[np.diff(pairs, prepend=-1) != 0])
 
@@ -287,7 +315,10 @@ def _differing(before: Intervals, after: Intervals) -> IntArray:
 def _failures(
     sky: Sky, trajectory: Trajectory, site: int | None = None
 ) -> tuple[PropagationFailure, ...]:
-    """The satellites without a state at some knot; with a site, of that alone."""
+    """Return the propagation failures of satellites that lack a position at some sample time.
+
+    If `site` is given, only that satellite is checked.
+    """
     if site is None:
         positions = trajectory.positions
     else:
@@ -295,7 +326,7 @@ def _failures(
     missing = ~np.isfinite(positions).all(axis=2)
     if not missing.any():
         return ()
-    # For each satellite its first knot without a state.
+    # Find the first sample time at which each failing satellite has no position.
     rows = np.unique(missing.argmax(axis=0)[missing.any(axis=0)])
     failures = sky.failures(trajectory.knots()[rows])
     return failures if site is None else tuple(f for f in failures if f.site == site)

@@ -1,4 +1,4 @@
-"""The difference between two plans, contact by contact; sites are compared by name."""
+"""Comparison of two contact plans, contact by contact. Sites are matched by name."""
 
 from __future__ import annotations
 
@@ -10,32 +10,38 @@ from protocols.errors import InputError
 from protocols.types import Duration, Instant
 
 Row: TypeAlias = tuple[Instant, str, str, Instant]
-"""(begin, a, b, finish) of a contact, clipped to the time that both plans cover; a < b by name."""
+"""A contact as (begin, name a, name b, finish), clipped to the time that both plans cover.
+
+The two site names are in sorted order.
+"""
 
 
 class PlanDiff(NamedTuple):
-    """Contacts of the old plan alone, and of the new alone, in order.
-
-    `moved_ns` has one entry for each new contact that overlaps an old one of the same pair and is
-    not the same: how far the edge moved that moved further.
-    """
+    """The contacts that were removed, added or shifted between an old and a new plan."""
 
     gone: tuple[Row, ...]
+    """The old contacts that no new contact of the same pair overlaps, in time order."""
     fresh: tuple[Row, ...]
+    """The new contacts that no old contact of the same pair overlaps, in time order."""
     moved_ns: tuple[Duration, ...]
+    """How far each shifted contact moved: the larger of the changes to its start and its end.
+
+    A new contact counts as shifted if it overlaps an old one of the same pair but differs from it.
+    """
 
 
 def diff_plans(old: ContactPlan, new: ContactPlan) -> PlanDiff:
-    """How two plans differ in the time that both cover; some of their sites may differ.
+    """Compare two plans over the time that both cover. Their sets of sites may differ.
 
-    Raises InputError "other-sites" for plans that have no site in common, "bad-window" for plans
-    that do not overlap.
+    Raises:
+        InputError: "other-sites" if the plans have no site in common, or "bad-window" if their
+            windows do not overlap.
     """
     if set(old.names).isdisjoint(new.names):
         raise InputError("other-sites", "these two plans have no satellite or station in common")
     window = (max(old.start, new.start), min(old.end, new.end))
     if window[0] >= window[1]:
-        raise InputError("bad-window", "these two plans look at different times")
+        raise InputError("bad-window", "these two plans cover different times and do not overlap")
     before = _rows(old, window)
     after = _rows(new, window)
     gone = sorted(before - after)

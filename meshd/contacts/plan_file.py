@@ -1,8 +1,9 @@
-"""A contact plan as a file: checksum, header, columns; small enough to send to a satellite.
+"""The binary file format of a contact plan, which is compact enough to send to a satellite.
 
-Each column is stored as differences where these are smaller, split into planes of bytes (all lowest
-bytes first); all columns are compressed by zlib. Positions are not stored: reading a plan takes the
-sky that it was predicted from.
+A file consists of a magic line, a SHA-256 checksum, a MessagePack header and the contacts as
+columns. Start times are delta-encoded, and end times are stored as durations. Each column is
+byte-shuffled (all lowest bytes first), and the columns are then compressed together with zlib.
+Positions are not stored, so reading a plan requires the constellation that it was predicted from.
 """
 
 from __future__ import annotations
@@ -27,16 +28,27 @@ from protocols.errors import InputError
 from protocols.types import MILLISECOND, Instant
 
 NAME = b"meshd plan"
-"""Plan files of any version begin with this."""
+"""The prefix that identifies a plan file of any format version."""
 
 MAGIC = NAME + b" 2\n"
+"""The first line of a plan file in the current format, version 2."""
+
 _SHA256_BYTES = 32
+"""Length of the checksum that follows the magic line."""
+
 _HEADER_BYTES_MAX = 65_536
+"""Maximum size of the MessagePack header that the reader accepts."""
+
 _BYTES_EACH = 4
+"""Size of one column entry, which is an unsigned 32-bit integer."""
+
 _COLUMNS = 5
+"""Number of columns: start delta (ms), duration (ms), site a, site b and index of the rate."""
 
 
 class _Head(msgspec.Struct, frozen=True, array_like=True):
+    """The header of a plan file. `rates_bps` lists the distinct rates that the contacts index."""
+
     sky_digest: str
     policy_code: str
     start: Instant
@@ -46,7 +58,7 @@ class _Head(msgspec.Struct, frozen=True, array_like=True):
 
 
 def encode_plan(plan: ContactPlan) -> bytes:
-    """The plan as bytes; `decode_plan` with the same sky returns its contacts."""
+    """Serialise a contact plan. `decode_plan` restores it, given the same constellation."""
     rates, rate = np.unique(plan.rate_bps, return_inverse=True)
     begin = (plan.begin - plan.start) // MILLISECOND
     length = (plan.finish - plan.begin) // MILLISECOND
@@ -66,17 +78,19 @@ def encode_plan(plan: ContactPlan) -> bytes:
 
 
 def decode_plan(data: bytes, sky: Sky) -> ContactPlan:
-    """The plan that `encode_plan` wrote, with positions from the sky it was predicted from.
+    """Deserialise a plan written by `encode_plan`, recomputing positions from its constellation.
 
-    Raises InputError "bad-plan" (no plan of meshd, or damaged) or "other-sky".
+    Raises:
+        InputError: "bad-plan" if the data is damaged or is not a meshd plan, or "other-sky" if the
+            plan was predicted from a different constellation than `sky`.
     """
     head, compressed = _read(data)
     sky = sky.during(head.start, head.end)
     if head.sky_digest != sky.digest:
         raise InputError(
             "other-sky",
-            "this plan was predicted from other elements or stations; to see what elements change, "
-            "compare with the file of the old ones, not with their plan",
+            "this plan was predicted from other elements or stations; to see the effect of new "
+            "elements, compare with the old element file instead of its plan",
         )
     try:
         columns = _columns(head, compressed, sky.n_sites)
@@ -96,22 +110,24 @@ def decode_plan(data: bytes, sky: Sky) -> ContactPlan:
 
 
 def _read(data: bytes) -> tuple[_Head, bytes]:
+    """Verify the checksum of a plan file, and return its header and its compressed columns."""
     begin = len(MAGIC) + _SHA256_BYTES
     checksum = data[len(MAGIC) : begin]
     body = data[begin:]
     if not data.startswith(MAGIC) or len(body) < 4:
-        raise InputError("bad-plan", "this is no contact plan of meshd")
+        raise InputError("bad-plan", "this is not a meshd contact plan")
     if hashlib.sha256(body).digest() != checksum:
-        raise InputError("bad-plan", "this plan is damaged: its checksum does not fit")
+        raise InputError("bad-plan", "this plan is damaged: its checksum does not match")
     size = int.from_bytes(body[:4], "big")
     if size > _HEADER_BYTES_MAX:
-        raise InputError("bad-plan", "this is no contact plan of meshd")
+        raise InputError("bad-plan", "this is not a meshd contact plan")
     try:
         head = msgspec.msgpack.decode(body[4 : 4 + size], type=_Head)
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise InputError("bad-plan", f"the header of this plan cannot be read: {error}") from None
     if not (0 <= head.contacts <= CONTACTS_MAX and head.start < head.end):
-        raise InputError("bad-plan", f"a plan of {head.contacts} contacts is not read")
+        message = f"this plan has an invalid time window or number of contacts ({head.contacts})"
+        raise InputError("bad-plan", message)
     return head, body[4 + size :]
 
 
@@ -123,17 +139,17 @@ def _columns(head: _Head, compressed: bytes, sites: int) -> ContactColumns:
     begin = head.start + np.cumsum(gap) * MILLISECOND
     finish = begin + length * MILLISECOND
     if head.contacts and (int(b.max()) >= sites or (a >= b).any() or int(finish.max()) > head.end):
-        raise ValueError("a contact is of no site, or outside the window")
+        raise ValueError("a contact has an invalid site or lies outside the window")
     return ContactColumns(a, b, begin, finish, np.array(head.rates_bps)[rate])
 
 
 def _column(planes: np.ndarray[tuple[int, int], np.dtype[np.uint8]]) -> IntArray:
-    """The entries of `_planes`."""
+    """Rebuild a column of integers from its shuffled bytes, reversing `_planes`."""
     entries = np.ascontiguousarray(planes.T).view("<u4")
     return entries.reshape(-1).astype(np.int64)
 
 
 def _planes(column: IntArray) -> bytes:
-    """The lowest bytes of all entries, then the next."""
+    """Byte-shuffle a column: emit the lowest byte of every entry, then the next byte, and so on."""
     entries = column.astype("<u4").view(np.uint8).reshape(-1, _BYTES_EACH)
     return entries.T.tobytes()

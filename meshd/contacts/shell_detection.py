@@ -1,9 +1,10 @@
-"""Finds the shells and planes of a real catalogue in its mean elements.
+"""Detection of shells and orbital planes in a real catalogue, by clustering its mean elements.
 
-Satellites whose inclinations are at most 0.02 degrees apart form a group. In it a shell is a run of
-crowded altitudes (8 satellites within 1.5 km either way) with gaps of at most 6 km, and a plane of
-a shell is a run of nodes with gaps of at most 0.9 degrees and 3 members or more. The limits fit
-Starlink's and OneWeb's catalogues of 2025-09-23.
+Satellites are sorted by one element at a time and split wherever the gap is too wide. Gaps of more
+than 0.02 degrees in inclination separate groups. Within a group, only satellites at a crowded
+altitude are kept (8 satellites within 1.5 km), and gaps of more than 6 km separate shells. Within a
+shell, gaps of more than 0.9 degrees in the ascending node separate planes, each of which needs at
+least 3 members. The thresholds fit the Starlink and OneWeb catalogues of 2025-09-23.
 """
 
 from __future__ import annotations
@@ -17,18 +18,35 @@ from meshd.contacts.trajectory import FloatArray, IntArray
 from meshd.sky.mean import MeanElements
 
 INCLINATION_GAP = math.radians(0.02)
+"""Gap between sorted inclinations, in radians, above which satellites are in different shells."""
+
 NODE_GAP = math.radians(0.9)
+"""Gap between sorted ascending nodes, in radians, above which satellites are in different
+planes.
+"""
+
 ALTITUDE_GAP_KM = 6.0
+"""Gap between sorted altitudes above which satellites are in different shells."""
+
 CROWD_KM = 1.5
+"""Altitude difference within which satellites count towards the `CROWD` that a shell requires."""
+
 CROWD = 8
+"""Minimum number of satellites in a shell, and within `CROWD_KM` of each member's altitude."""
+
 PLANE_MEMBERS_MIN = 3
+"""Minimum number of satellites that form an orbital plane."""
+
 _ALTITUDE_MIN_KM = 200.0
+"""Altitude that a satellite must exceed to be assigned to a shell."""
+
 _ECCENTRICITY_MAX = 0.005
+"""Eccentricity that an orbit must stay below for its satellite to be assigned to a shell."""
 
 
 @dataclass(frozen=True, slots=True)
 class FittedShell:
-    """One shell: medians of its members, and how many they are."""
+    """A detected shell: its median altitude and inclination, and its satellite and plane counts."""
 
     altitude_km: float
     inclination_deg: float
@@ -38,24 +56,29 @@ class FittedShell:
 
 @dataclass(frozen=True, slots=True)
 class CatalogStructure:
-    """Which shell and plane each satellite is of, (n,); -1 for none."""
+    """The shells detected in a catalogue, and the shell and orbital plane of each satellite."""
 
     shells: tuple[FittedShell, ...]
     shell: IntArray
+    """The index into `shells` for each satellite, or -1 for a satellite outside all shells."""
     plane: IntArray
+    """The plane number of each satellite, counted across all shells, or -1 if it has none."""
 
     @property
     def planes(self) -> int:
+        """The total number of orbital planes in all shells."""
         return int(self.plane.max(initial=-1)) + 1
 
     @property
     def unassigned(self) -> int:
-        """Satellites of no shell: on their way up or down, spares and failed ones."""
+        """The number of satellites outside all shells: rising, descending, spare or failed."""
         return int((self.shell < 0).sum())
 
 
 def structure_of(mean: MeanElements) -> CatalogStructure:
-    """The shells and planes of a catalogue, in order of inclination, then altitude."""
+    """Detect the shells and planes of a catalogue. Shells are sorted by inclination, then
+    altitude.
+    """
     count = mean.altitude_km.size
     shell = np.full(count, -1)
     plane = np.full(count, -1)
@@ -82,7 +105,7 @@ def structure_of(mean: MeanElements) -> CatalogStructure:
 
 
 def _groups(members: IntArray, values: FloatArray, gap: float) -> list[IntArray]:
-    """Members in order of value, split at wider gaps."""
+    """Sort satellites by `values`, and split them wherever neighbours differ by more than `gap`."""
     if not members.size:
         return []
     order = members[np.argsort(values[members], kind="stable")]
@@ -90,7 +113,7 @@ def _groups(members: IntArray, values: FloatArray, gap: float) -> list[IntArray]
 
 
 def _around(members: IntArray, angles: FloatArray) -> list[IntArray]:
-    """Members in order of angle, split at wide gaps; the circle has no beginning."""
+    """Sort satellites by angle, and split them at gaps wider than `NODE_GAP`, wrapping at 2 pi."""
     order = members[np.argsort(angles[members], kind="stable")]
     gaps = np.diff(angles[order], append=angles[order[0]] + 2 * math.pi)
     widest = int(np.argmax(gaps)) + 1
@@ -100,6 +123,7 @@ def _around(members: IntArray, angles: FloatArray) -> list[IntArray]:
 
 
 def _crowded(members: IntArray, altitude_km: FloatArray) -> IntArray:
+    """Return the members that have at least `CROWD` members within `CROWD_KM` of their altitude."""
     heights = altitude_km[members]
     ladder = np.sort(heights)
     above = np.searchsorted(ladder, heights + CROWD_KM)

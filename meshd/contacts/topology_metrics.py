@@ -1,4 +1,4 @@
-"""Metrics of a plan's lasers: connectivity, links a satellite, and how often terminals turn."""
+"""Metrics of a plan's laser topology: connectivity, links per satellite and link churn."""
 
 from __future__ import annotations
 
@@ -13,22 +13,32 @@ from meshd.contacts.plan import ContactPlan
 from protocols.types import HOUR, MINUTE, Instant
 
 SAMPLES_MAX = 49
+"""Maximum number of instants at which the connectivity of a plan is sampled."""
 
 
 class TopologyMetrics(NamedTuple):
-    """Lasers of one plan. The component is the least sampled, the degree a mean over time."""
+    """Summary statistics of the laser links in a contact plan."""
 
     largest_component: float
-    """Part of all satellites that are connected by lasers."""
+    """Fraction of all satellites in the largest laser-connected component, at the worst sample."""
     degree: float
+    """Mean number of laser links per satellite, averaged over time."""
     acquisitions_per_satellite_hour: float
-    """Terminals that turn to a new peer; the same peer again within two minutes does not count."""
+    """Mean number of times per hour that a satellite points a laser terminal at a new peer.
+
+    Reacquiring the same peer within two minutes does not count.
+    """
     lasers: int
+    """Number of laser contacts in the plan."""
     contacts: int
+    """Number of all contacts in the plan, including ground contacts."""
 
 
 def topology_metrics(plan: ContactPlan, satellites: int) -> TopologyMetrics:
-    """The metrics of a plan; the component is sampled every few minutes of its window."""
+    """Compute the laser topology metrics of a plan whose first `satellites` sites are satellites.
+
+    Connectivity is sampled about every five minutes, at no more than `SAMPLES_MAX` instants.
+    """
     laser = plan.b < satellites
     hours = (plan.end - plan.start) / HOUR
     linked = float((plan.finish - plan.begin)[laser].sum()) / (plan.end - plan.start)
@@ -43,6 +53,7 @@ def topology_metrics(plan: ContactPlan, satellites: int) -> TopologyMetrics:
 
 
 def _acquisitions(plan: ContactPlan, laser: BoolArray) -> int:
+    """Count the laser contacts that start inside the window and do not resume a recent one."""
     pair = plan.a[laser].astype(np.int64) * plan.n_sites + plan.b[laser]
     begin = plan.begin[laser]
     finish = plan.finish[laser]
@@ -57,6 +68,7 @@ def _samples(plan: ContactPlan) -> list[Instant]:
 
 
 def _largest(plan: ContactPlan, satellites: int, at: Instant) -> float:
+    """Return the fraction of satellites in the largest laser-connected component at an instant."""
     rows = plan.open_rows(at)
     rows = rows[plan.b[rows] < satellites]
     links = coo_array(

@@ -1,10 +1,11 @@
-"""Positions of all sites over a window: knots of the propagator, joined by cubic Hermite curves.
+"""Positions of all satellites and stations over a time window, by cubic Hermite interpolation.
 
-`make_trajectory` propagates a sky; a `Trajectory` has positions and light times at any instant.
+`make_trajectory` samples the orbit propagator at regular instants, called knots. The resulting
+`Trajectory` interpolates between them to give positions and light times at any instant.
 
-With knots 30 s apart the curve is within 2.5 cm of the propagator for low Earth orbits: the error
-of the cubic is h^4/384 times the fourth derivative of position, at most n^4 a = 1.1e-8 km/s^4.
-2.5 cm is 0.1 ns of light time.
+With knots 30 s apart, the interpolation is within 2.5 cm (0.1 ns of light time) of the propagator
+for low Earth orbits. The error of the cubic is h^4/384 times the fourth derivative of position,
+which is at most n^4 a = 1.1e-8 km/s^4 (step h, mean motion n, semi-major axis a).
 """
 
 from __future__ import annotations
@@ -25,26 +26,37 @@ FloatArray: TypeAlias = NDArray[np.float64]
 IntArray: TypeAlias = NDArray[np.int64]
 Vector: TypeAlias = tuple[float, float, float]
 Pair: TypeAlias = tuple[FloatArray, FloatArray]
-"""Positions and velocities."""
+"""An array of positions (km) and the matching array of velocities (km/s)."""
 
 STEP_NS = 30 * SECOND
+"""Default interval between the samples (knots) of a trajectory."""
+
 _STATES_AT_ONCE = 20_000
-"""About 10 ms of SGP4."""
+"""Number of satellite states that are propagated in one call, which takes SGP4 about 10 ms."""
 
 _LISTED_MAX = 1_000
-"""Steps whose coefficients are kept as Python's floats: quicker, and five times as large."""
+"""Maximum number of steps for which a site's spline coefficients are cached as Python floats.
+
+Python floats are faster to read than a NumPy array, but take five times the memory.
+"""
 
 MOVED_MAX = 64
-"""Sites whose new states are kept beside those of all, before one array of all is made."""
+"""Maximum number of sites with replaced states that a trajectory keeps as a separate overlay.
+
+Beyond this number, the overlay is merged into a new copy of the arrays of all sites.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Trajectory:
-    """States of all sites at knots `first + k * step_ns`: positions km, velocities km/s, (K, n, 3).
+    """The motion of all satellites and stations over a time window, as cubic Hermite splines.
 
-    It holds between `start` and `end`, a step beyond the requested window on either side. After
-    `with_site` the states of the others are shared, not copied; one array of all is made when first
-    needed.
+    Positions (km) and velocities (km/s) are stored at the sample times, or knots, `first + k *
+    step_ns`, in arrays of shape (knots, sites, 3). The trajectory is valid from `start` to `end`,
+    which lie at least one step outside the requested window.
+
+    `with_site` is copy-on-write: the new trajectory shares the states of all other sites, and
+    merged arrays are built only when first needed.
     """
 
     first: Instant
@@ -54,33 +66,38 @@ class Trajectory:
 
     @property
     def positions(self) -> FloatArray:
-        """(K, n, 3) km."""
+        """The inertial positions at all sample times in km, of shape (knots, sites, 3)."""
         return self.all_states()[0]
 
     @property
     def velocities(self) -> FloatArray:
-        """(K, n, 3) km/s."""
+        """The inertial velocities at all sample times in km/s, of shape (knots, sites, 3)."""
         return self.all_states()[1]
 
     @property
     def moved(self) -> Mapping[int, Pair]:
-        """The sites with other states than in `base_states`: their positions and velocities."""
+        """The positions and velocities, by site, that `with_site` has overlaid on `base_states`."""
         return self._states.moved
 
     def base_states(self) -> Pair:
-        """Positions and velocities of all sites, without the changes in `moved`."""
+        """Return the positions and velocities of all sites, ignoring the replacements in
+        `moved`.
+        """
         return self._states.base
 
     def ground_steps_km(self) -> FloatArray:
-        """The furthest that each site of `base_states` goes over the ground in a step, (n,)."""
+        """Return an upper bound on how far each site moves per step relative to the ground.
+
+        The result is in km, has shape (sites,), and ignores the replacements in `moved`.
+        """
         return self._states.paces_km(self.step_ns)
 
     def all_states(self) -> Pair:
-        """Positions and velocities of all sites as they are, each (K, n, 3)."""
+        """Return all positions and velocities, each (knots, sites, 3), with `moved` applied."""
         return self._states.whole()
 
     def states_of(self, sites: IntArray) -> Pair:
-        """Positions and velocities of some sites, (K, m, 3)."""
+        """Return the positions and velocities of some sites, each (knots, len(sites), 3)."""
         positions, velocities = (np.ascontiguousarray(base[:, sites]) for base in self._states.base)
         for column, site in enumerate(sites.tolist()):
             if site in self.moved:
@@ -88,7 +105,7 @@ class Trajectory:
         return positions, velocities
 
     def states_at_knot(self, k: int) -> Pair:
-        """Positions and velocities of all sites at one knot, (n, 3)."""
+        """Return the positions and velocities of all sites at sample `k`, each (sites, 3)."""
         positions, velocities = (base[k] for base in self._states.base)
         if self.moved:
             positions = positions.copy()
@@ -111,13 +128,14 @@ class Trajectory:
         return len(self._states.base[0])
 
     def knots(self) -> IntArray:
-        """The instants of the states, (K,)."""
+        """Return the sample times at which positions and velocities are stored."""
         return self.first + np.arange(self._count, dtype=np.int64) * self.step_ns
 
     def position_km(self, site: int, at: Instant) -> Vector:
-        """Inertial position of one site, in plain floats.
+        """Return the inertial position of one site at an instant, as three Python floats in km.
 
-        Raises ValueError outside [start, end].
+        Raises:
+            ValueError: If `at` is outside the trajectory.
         """
         rows = self._rows[site]
         if rows is None:
@@ -134,10 +152,11 @@ class Trajectory:
         )
 
     def light_time_ns(self, a: int, b: int, at: Instant) -> Duration:
-        """Distance between two sites at one instant, over c, to the nearest nanosecond.
+        """Return the one-way light time between two sites at an instant, to the nearest ns.
 
-        The root of the sum of squares, as in `kernels/light_time.py`: `math.dist` rounds
-        differently, and now and then to another nanosecond.
+        The distance is computed as the square root of a sum of squares, exactly as in
+        `kernels/light_time.py`. `math.dist` rounds differently and would occasionally give a
+        different nanosecond.
         """
         x, y, z = self.position_km(a, at)
         p, q, r = self.position_km(b, at)
@@ -147,23 +166,26 @@ class Trajectory:
         return light_time(math.sqrt(dx * dx + dy * dy + dz * dz))
 
     def positions_km(self, at: Instant) -> FloatArray:
-        """Inertial positions of all sites at one instant, (n, 3) km."""
+        """Return the inertial positions of all sites at an instant in km, of shape (sites, 3)."""
         k, u = self._locate(np.array([at], dtype=np.int64))
         return _hermite(u, self._ends(k[0], slice(None)))
 
     def site_positions_km(self, sites: Any, instants: IntArray) -> FloatArray:
-        """Positions of `sites[m]` at `instants[m]`, (m, 3) km."""
+        """Return the position of each `sites[i]` at `instants[i]` in km, of shape
+        (len(sites), 3).
+        """
         k, u = self._locate(instants)
         return _hermite(u[:, None], self._ends(k, sites))
 
     def with_site(self, site: int, positions: FloatArray, velocities: FloatArray) -> Trajectory:
-        """The same trajectory with other states (K, 3) at the knots for one site."""
+        """Return a copy in which one site has new positions and velocities, each (knots, 3)."""
         rows = list(self._rows)
         rows[site] = None
         states = self._states.with_site(site, (positions, velocities))
         return Trajectory(self.first, self.step_ns, states, rows)
 
     def _locate(self, instants: IntArray) -> tuple[IntArray, FloatArray]:
+        """Return the step that contains each instant, and the fraction of that step elapsed."""
         k, rest = np.divmod(instants - self.first, self.step_ns)
         last = self._count - 1
         if k.size and (int(k.min()) < 0 or int(k.max()) > last):
@@ -183,12 +205,12 @@ class Trajectory:
         )
 
     def _fill(self, site: int) -> list[tuple[float, ...]] | _PackedRows:
-        """Polynomial coefficients of one site for every interval, made when first needed."""
+        """Compute and cache the cubic coefficients of one site for every step."""
         h = self.step_ns / SECOND
         p, v = self._states.of(site)
         v = v * h
         coefficients = _cubic(p[:-1], p[1:], v[:-1], v[1:])
-        # One row an interval: x0 x1 x2 x3 y0 y1 ... z3.
+        # Each step has one row: x0 x1 x2 x3 y0 y1 ... z3.
         table = np.stack(coefficients, axis=-1).reshape(-1, 12)
         table = np.vstack([table, self._last_row(site)])
         rows = list(map(tuple, table.tolist())) if len(table) <= _LISTED_MAX else _PackedRows(table)
@@ -196,7 +218,7 @@ class Trajectory:
         return rows
 
     def _last_row(self, site: int) -> tuple[float, ...]:
-        """At `end` itself: the last knot, constant over an interval of no length."""
+        """Return the coefficients used at `end` itself: a constant equal to the last position."""
         x, y, z = self._states.of(site)[0][-1].tolist()
         return (x, 0.0, 0.0, 0.0, y, 0.0, 0.0, 0.0, z, 0.0, 0.0, 0.0)
 
@@ -208,11 +230,11 @@ def make_trajectory(
     step_ns: Duration = STEP_NS,
     known: Trajectory | None = None,
 ) -> Trajectory:
-    """The trajectory of every site of a sky over [start, end], with one step of margin each side.
+    """Propagate all sites of a constellation over [start, end], plus one step on each side.
 
-    Knots fall on multiples of the step, so windows that overlap share them to the last bit: those
-    of a `known` trajectory of the same sky are copied. A few at a time, since SGP4 holds the
-    interpreter meanwhile.
+    Sample times are multiples of `step_ns`, so overlapping windows have bit-identical samples.
+    Those that a `known` trajectory of the same constellation already holds are copied. The rest are
+    propagated in small batches, because SGP4 holds the GIL while it runs.
     """
     first = (start // step_ns - 1) * step_ns
     count = -(-(end - first) // step_ns) + 2
@@ -234,11 +256,18 @@ def make_trajectory(
 
 
 def trajectory_of(first: Instant, step_ns: Duration, states: Pair) -> Trajectory:
-    """The trajectory of positions and velocities, each (K, n, 3), at knots from `first` on."""
+    """Build a trajectory from positions and velocities sampled every `step_ns` from `first`.
+
+    Both arrays in `states` have shape (knots, sites, 3).
+    """
     return Trajectory(first, step_ns, _States(states, {}), [None] * states[0].shape[1])
 
 
 class _PackedRows:
+    """A NumPy table of spline coefficients that is read like a list of rows but uses less
+    memory.
+    """
+
     def __init__(self, table: FloatArray) -> None:
         self._table = table
 
@@ -250,7 +279,7 @@ class _PackedRows:
 
 
 class _States:
-    """Positions and velocities of all sites, with newer ones of a few sites beside them."""
+    """The positions and velocities of all sites, as shared arrays plus per-site replacements."""
 
     def __init__(
         self, base: Pair, moved: Mapping[int, Pair], paces: FloatArray | None = None
@@ -261,7 +290,10 @@ class _States:
         self._whole: Pair | None = None if moved else base
 
     def whole(self) -> Pair:
-        """All sites in one array each. Made once; two threads that make it make the same."""
+        """Return the positions and velocities with all replacements applied, and cache them.
+
+        No lock is needed, because two racing threads compute the same result.
+        """
         if self._whole is None:
             positions, velocities = (base.copy() for base in self.base)
             for site, own in self.moved.items():
@@ -270,7 +302,7 @@ class _States:
         return self._whole
 
     def paces_km(self, step_ns: Duration) -> FloatArray:
-        """Of the base, computed once for all trajectories that share it."""
+        """Return `ground_steps_km` of the base positions, cached along with the base arrays."""
         if self._paces is None:
             self._paces = ground_steps_km(self.base[0], step_ns / SECOND)
         return self._paces
@@ -288,7 +320,10 @@ class _States:
 
 
 def _cubic(p0: FloatArray, p1: FloatArray, m0: FloatArray, m1: FloatArray) -> tuple[Any, ...]:
-    """Power-basis coefficients of the cubic with these end points and scaled end slopes."""
+    """Return the polynomial coefficients, constant first, of a cubic Hermite segment on [0, 1].
+
+    `p0` and `p1` are the end points, and `m0` and `m1` the velocities there times the step length.
+    """
     d = p1 - p0
     return p0, m0, 3 * d - 2 * m0 - m1, m0 + m1 - 2 * d
 

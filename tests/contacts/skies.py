@@ -1,4 +1,4 @@
-"""Constellations for topology tests, as irregular as real ones, and a plain laser check."""
+"""Irregular constellations for topology tests, and a reference check of laser visibility."""
 
 from __future__ import annotations
 
@@ -14,19 +14,27 @@ from meshd.sky.sun import sun_direction
 from protocols.types import SECOND, Instant
 
 NOON = parse_time("2025-09-23T12:00:00Z")
+"""The instant around which the tests plan, six hours after the epoch of the generated elements."""
 
 SHELLS = ((547.0, 53.05, 12, 14), (475.0, 53.16, 10, 12), (560.0, 97.6, 4, 20))
-"""Altitude km, inclination degrees, planes, slots: a third of the slots stays empty."""
+"""The generated shells, as (altitude in km, inclination in degrees, planes, slots per plane).
+
+About a third of the slots are left empty.
+"""
 
 
 def irregular_elements(seed: int = 1, nudge: float = 0.0) -> list[Elements]:
-    """Elements of shells with empty slots and some strays; `nudge` shifts every angle (degrees)."""
+    """Generate orbital elements for `SHELLS`, with empty slots and eight stray satellites.
+
+    `nudge` is added to each inclination, ascending node and mean anomaly, in degrees.
+    """
     rng = random.Random(seed)
     catalogue = []
     for height, inclination, planes, slots in SHELLS:
         for plane in range(planes):
             for slot in range(slots):
-                occupied, jitter = rng.random() > 1 / 3, rng.gauss(0.0, 0.05)
+                occupied = rng.random() > 1 / 3
+                jitter = rng.gauss(0.0, 0.05)
                 if occupied:
                     angles = (plane * 360 / planes, slot * 360 / slots + plane * 7 + jitter)
                     catalogue.append(
@@ -43,7 +51,7 @@ def _elements(
     number: int, orbit: tuple[float, float], angles: tuple[float, float], nudge: float
 ) -> Elements:
     height, inclination = orbit
-    # The semi-major axis scales with the mean motion to the power -2/3: from 15 revolutions a day.
+    # Kepler's third law, scaled from an orbit of 15 revolutions per day.
     motion = 15.0 * ((6_378.135 + height) / semi_major_axis_km(15.0)) ** -1.5
     return Elements(
         name=f"sat-{number}",
@@ -59,11 +67,12 @@ def _elements(
 
 
 def sky_of(elements: list[Elements], stations: tuple = ()) -> Sky:  # type: ignore[type-arg]
+    """Build a constellation from a list of orbital elements and optional ground stations."""
     return sky_from_catalog(make_catalog(enumerate(elements)), stations)
 
 
 def laser_possible(sky: Sky, policy: LinkPolicy, a: int, b: int, at: Instant) -> bool:
-    """Whether a laser link is possible, from the propagator and the rules of the policy."""
+    """Return whether a policy allows a laser link, computed from the propagator without kernels."""
     (p, q), (v, w) = (states[[a, b]] for states in sky.states(at))
     away = q - p
     range_km = float(np.linalg.norm(away))

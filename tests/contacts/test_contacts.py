@@ -1,4 +1,4 @@
-"""Contacts against their geometry: the propagator itself, bisection, published lengths."""
+"""Tests of predicted contacts against the propagator, direct bisection and published ranges."""
 
 from __future__ import annotations
 
@@ -30,11 +30,17 @@ from protocols.errors import InputError
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, light_time
 
 T0 = parse_time("2026-06-28T12:00:00Z")
+"""The start of the planning window in these tests."""
+
 CITIES = [
     find_city(name)
     for name in ("London", "New York", "Sydney", "Tokyo", "Sao Paulo", "Johannesburg")
 ]
+"""The ground stations in these tests, spread over both hemispheres."""
+
 SHARED = Path(__file__).parents[3] / "shared"
+"""The optional directory beside the repository that holds real satellite catalogues."""
+
 needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="../shared is not here")
 
 
@@ -44,9 +50,13 @@ def iridium() -> Sky:
 
 
 def true_margin(sky: Sky, policy: LinkPolicy, a: int, b: int, at: int) -> float:
-    """The margin of a pair from the propagator itself, in plain Python, without our kernels."""
+    """Compute a pair's link margin from the propagator in plain Python, without the kernels.
+
+    The margin is non-negative exactly when geometry allows the link.
+    """
     position, _ = sky.states(at)
-    p, q = position[a].tolist(), position[b].tolist()
+    p = position[a].tolist()
+    q = position[b].tolist()
     if sky.kinds[b] == "ground":
         up = sky.zeniths(np.array([at]))[0, b - sky.n_satellites].tolist()
         away = [x - y for x, y in zip(p, q, strict=True)]
@@ -65,7 +75,10 @@ def true_margin(sky: Sky, policy: LinkPolicy, a: int, b: int, at: int) -> float:
 
 
 def margin_of(policy: LinkPolicy, p: np.ndarray, q: np.ndarray, up: np.ndarray | None) -> float:
-    """The kernel's margin of a laser between two positions, or of a station at q under p."""
+    """Return the link margin that the kernel computes for two fixed positions.
+
+    The link is a laser if `up` is None. Otherwise `q` is a ground station whose zenith is `up`.
+    """
     zeniths = np.zeros((1, 0, 3)) if up is None else up.reshape(1, 1, 3)
     states = np.stack([p, q]).reshape(1, 2, 3)
     at_rest = np.zeros_like(states)
@@ -91,7 +104,8 @@ def test_longest_laser_grazes_at_80_km(h_km: float, length_km: float) -> None:
 
 @pytest.mark.parametrize(("h_km", "slant_km"), [(550, 1123.4), (630, 1266.7), (1200, 2204.8)])
 def test_slant_range_at_25_degrees(h_km: float, slant_km: float) -> None:
-    ground, up = np.array([EARTH_RADIUS_KM, 0.0, 0.0]), np.array([1.0, 0.0, 0.0])
+    ground = np.array([EARTH_RADIUS_KM, 0.0, 0.0])
+    up = np.array([1.0, 0.0, 0.0])
     lift = math.radians(25)
     satellite = ground + slant_km * np.array([math.sin(lift), math.cos(lift), 0.0])
     assert np.linalg.norm(satellite) == pytest.approx(EARTH_RADIUS_KM + h_km, abs=0.1)
@@ -99,12 +113,14 @@ def test_slant_range_at_25_degrees(h_km: float, slant_km: float) -> None:
 
 
 def test_a_beam_that_points_away_from_the_earth_is_clear() -> None:
-    a, b = np.array([7000.0, 0, 0]), np.array([9000.0, 0, 0])
+    a = np.array([7000.0, 0, 0])
+    b = np.array([9000.0, 0, 0])
     assert margin_of(LinkPolicy(), a, b, None) > 500
 
 
 def test_a_site_without_a_position_has_no_links() -> None:
-    nan, b = np.full(3, np.nan), np.array([9000.0, 0, 0])
+    nan = np.full(3, np.nan)
+    b = np.array([9000.0, 0, 0])
     assert margin_of(LinkPolicy(), nan, b, None) < 0
     assert margin_of(LinkPolicy(), nan, b, b / 9000.0) < 0
 
@@ -155,8 +171,10 @@ def test_edges_are_inside_the_true_ones_by_less_than_1_ms(iridium: Sky) -> None:
     rows = rng.sample(range(plan.n_contacts), 60)
     checked = 0
     for row in rows:
-        a, b = int(plan.a[row]), int(plan.b[row])
-        begin, finish = int(plan.begin[row]), int(plan.finish[row])
+        a = int(plan.a[row])
+        b = int(plan.b[row])
+        begin = int(plan.begin[row])
+        finish = int(plan.finish[row])
         if begin > plan.start:
             checked += 1
             assert true_margin(iridium, policy, a, b, begin + 20_000) >= 0
@@ -169,7 +187,10 @@ def test_edges_are_inside_the_true_ones_by_less_than_1_ms(iridium: Sky) -> None:
 
 
 def test_grazing_edges_against_direct_bisection() -> None:
-    """Six planes of four at 1,200 km: the Earth blocks links across planes for a while."""
+    """Contacts that the Earth interrupts start within 1 ms of the time found by bisection.
+
+    With six planes of four satellites at 1,200 km, the Earth periodically blocks cross-plane links.
+    """
     sky = sky_from_preset("D:1200:70:24/6/1")
     policy = LinkPolicy()
     plan = build_plan(sky, policy, T0, T0 + 2 * HOUR)
@@ -180,7 +201,8 @@ def test_grazing_edges_against_direct_bisection() -> None:
     ]
     assert len(edges) > 5
     for a, b, begin in edges[:10]:
-        low, high = begin - SECOND, begin + SECOND
+        low = begin - SECOND
+        high = begin + SECOND
         while high - low > 1_000:
             middle = (low + high) // 2
             pair = sky.states(middle)[0][[a, b]]
@@ -225,7 +247,7 @@ def test_iss_passes_over_bluffton_against_skyfield() -> None:
 
 
 def test_a_pass_shorter_than_a_step_is_found() -> None:
-    """Raise the lowest elevation to just under each culmination: the pass shrinks, but remains."""
+    """A pass is still found when the minimum elevation is raised to just below its peak."""
     sky = sky_from_preset("iridium", [find_city("London")])
     whole = build_plan(sky, policy_for(sky), T0, T0 + HOUR)
     tested = 0
@@ -255,7 +277,7 @@ def test_a_star_has_no_link_across_its_seam() -> None:
 
 @pytest.mark.parametrize("preset", [name for name, s in PRESETS.items() if s.pattern == "delta"])
 def test_a_delta_shell_is_uniform(preset: str) -> None:
-    """Four links a satellite, and links from the last plane to the first are as long as any."""
+    """Each satellite has four links, and those from the last plane to the first are no longer."""
     shell = PRESETS[preset]
     pairs = grid_pairs((shell,))
     degree = np.bincount(np.concatenate([pairs.a, pairs.b]), minlength=shell.total)
@@ -270,9 +292,9 @@ def test_a_delta_shell_is_uniform(preset: str) -> None:
 def test_the_partner_slot_minimises_the_longest_link() -> None:
     shell = replace(PRESETS["starlink-1"], phasing=17)
     assert slot_shift(shell) == 0
-    # 8.9 of 16.4 degrees ahead: the slot behind is nearer.
+    # The next plane leads by 8.9 degrees and slots are 16.4 apart, so the slot behind is nearer.
     assert slot_shift(replace(shell, phasing=39)) == -1
-    # The same geometry with its lead counted from the slot before.
+    # The next plane leads by almost a whole slot, so the slot behind is nearly abeam.
     assert slot_shift(replace(shell, phasing=71)) == -1
 
 
@@ -376,5 +398,5 @@ def test_nearest_changes_few_links_over_two_hours_and_a_block_join() -> None:
     at = parse_time("2025-09-23T13:00:00Z")
     plan = build_plan(sky, policy_for(sky), at, at + 2 * HOUR)
     fresh = 2 * int((plan.begin > plan.start).sum())
-    # The goal is at most 0.4 acquisitions a satellite an hour.
+    # The goal is at most 0.4 acquisitions per satellite per hour.
     assert fresh / sky.n_satellites / 2 < 0.4

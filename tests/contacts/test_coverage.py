@@ -1,4 +1,4 @@
-"""Satellites over a region, and when: against plain geometry second by second."""
+"""Tests of when satellites are over a region, checked against directly sampled geometry."""
 
 from __future__ import annotations
 
@@ -15,8 +15,13 @@ from protocols.jobspec import RegionSpec
 from protocols.types import HOUR, MINUTE, SECOND, Instant
 
 NOON = parse_time("2026-03-20T12:00:00Z")
+"""The start of the 30-minute plan in these tests."""
+
 LONDON = RegionSpec(51.5, -0.1, 800.0)
+"""A fixed region with a radius of 800 km around London."""
+
 SHIP = RegionSpec(10.0, 179.5, 600.0, speed_km_h=900.0, heading_deg=80.0, at=NOON - HOUR)
+"""A region that moves east-north-east at 900 km/h and crosses the date line."""
 
 
 @pytest.fixture(scope="module")
@@ -26,7 +31,10 @@ def plan() -> ContactPlan:
 
 
 def check_coverage(plan: ContactPlan, times: CoverageTimes, truth: np.ndarray, step_s: int) -> None:
-    """`truth` is (instants, sites); within a second of an edge either value is right."""
+    """Assert that coverage times match `truth`, a boolean array of shape (instants, sites).
+
+    Either value is accepted within one second of the start or end of a pass.
+    """
     for site in range(truth.shape[1]):
         covered = [times.until(site, at) is not None for at in instants(step_s)]
         spans = times.by_site.get(site, ())
@@ -40,7 +48,7 @@ def instants(step_s: int) -> range:
 
 
 def ground_points(plan: ContactPlan, at: Instant) -> list[GroundStation]:
-    """The points on a sphere below all sites at an instant."""
+    """Return the point directly below each site at an instant, on a spherical Earth."""
     assert plan.trajectory is not None
     fixed = to_fixed(plan.trajectory.positions_km(at)[None], np.array([at]))[0]
     latitude = np.degrees(np.arcsin(fixed[:, 2] / np.linalg.norm(fixed, axis=1)))
@@ -52,7 +60,7 @@ def test_satellites_over_a_region_are_within_its_great_circle_radius(plan: Conta
     geocentric_deg = math.degrees(
         math.atan(math.tan(math.radians(51.5)) * (1 - 1 / 298.257223563) ** 2)
     )
-    # Geocentric, like the points below the satellites.
+    # Use the geocentric latitude, as `ground_points` does.
     city = GroundStation("", geocentric_deg, -0.1)
     truth = np.array(
         [[great_circle_km(city, p) < 800.0 for p in ground_points(plan, at)] for at in instants(5)]
@@ -62,20 +70,22 @@ def test_satellites_over_a_region_are_within_its_great_circle_radius(plan: Conta
 
 
 def test_a_moving_region_follows_its_speed_and_heading() -> None:
-    """900 km/h for two hours, eastward and north."""
+    """A region that moves at 900 km/h for two hours travels 1,800 km to the east-north-east."""
     when = np.array([NOON - HOUR, NOON + HOUR])
     begin, end = to_fixed(region_centre(SHIP, when)[:, None], when)[:, 0]
     travelled_km = math.acos(float(begin @ end)) * EARTH_MEAN_RADIUS_KM
     assert travelled_km == pytest.approx(1_800.0, abs=0.5)
-    latitude, longitude = math.degrees(math.asin(end[2])), math.degrees(math.atan2(end[1], end[0]))
+    latitude = math.degrees(math.asin(end[2]))
+    longitude = math.degrees(math.atan2(end[1], end[0]))
     assert 10.0 < latitude < 14.0
     assert -170.0 < longitude < -160.0  # over the date line
 
 
 def test_short_passes_between_two_knots_are_found(plan: ContactPlan) -> None:
-    """A satellite is over a region of 60 km for 18 s at most, and knots are 30 s apart."""
+    """A pass over a region of radius 60 km lasts at most 18 s, less than the 30 s sample step."""
     assert plan.trajectory is not None
-    instants, passes = range(NOON, NOON + 30 * MINUTE, SECOND), 0
+    instants = range(NOON, NOON + 30 * MINUTE, SECOND)
+    passes = 0
     for site in (0, 17, 40):
         middle = plan.trajectory.position_km(site, NOON + 14 * MINUTE + 15 * SECOND)
         x, y, z = (value / math.hypot(*middle) for value in middle)

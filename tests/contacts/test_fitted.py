@@ -1,4 +1,4 @@
-"""Laser links of a real catalogue: equal on every node, sufficient, lasting and possible."""
+"""Tests that a catalogue's laser links are deterministic, connected, long-lived and feasible."""
 
 from __future__ import annotations
 
@@ -20,6 +20,8 @@ from meshd.sky import Sky, find_city, parse_catalog, parse_time, sky_from_catalo
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Instant
 
 SHARED = Path(__file__).parents[3] / "shared"
+"""The optional directory beside the repository that holds real satellite catalogues."""
+
 needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="../shared is not here")
 
 
@@ -44,7 +46,7 @@ def random_instants(plan: ContactPlan, count: int, seed: int = 1) -> list[Instan
 def test_no_satellite_needs_more_terminals_than_it_has(
     irregular: Sky, isl: str, terminals: int
 ) -> None:
-    """Through a join of two blocks, at every instant when a contact begins."""
+    """The terminal limit holds at the start of every contact, including across a block boundary."""
     policy = replace(policy_for(irregular), isl=isl, terminals=terminals, acquisition_ns=0)
     plan = build_plan(irregular, policy, NOON - 10 * MINUTE, NOON + 50 * MINUTE)
     most = 0
@@ -55,7 +57,7 @@ def test_no_satellite_needs_more_terminals_than_it_has(
 
 
 def test_every_window_gives_the_same_links(irregular: Sky) -> None:
-    """A plan does not depend on earlier plans: windows with any begin agree."""
+    """Plans agree where they overlap, wherever their windows start."""
     policy = policy_for(irregular)
     whole = build_plan(irregular, policy, NOON - HOUR, NOON + 2 * HOUR)
     rng = random.Random(3)
@@ -70,17 +72,15 @@ def test_a_plan_extended_from_the_last_equals_one_built_alone(irregular: Sky) ->
     policy = policy_for(irregular)
     last = build_plan(irregular, policy, NOON, NOON + 40 * MINUTE)
     window = (NOON + 10 * MINUTE, NOON + 50 * MINUTE)
-    alone, extended = (
-        build_plan(irregular, policy, *window),
-        build_plan(irregular, policy, *window, last),
-    )
+    alone = build_plan(irregular, policy, *window)
+    extended = build_plan(irregular, policy, *window, last)
     for column in ("a", "b", "begin", "finish", "rate_bps"):
         assert (getattr(alone, column) == getattr(extended, column)).all()
     assert extended.digest == alone.digest
 
 
 def test_links_exist_exactly_where_the_policy_allows(irregular: Sky) -> None:
-    """Clearance, slew and the Sun, against plain Python, inside and just outside of contacts."""
+    """Clearance, slew and Sun limits match a reference check inside and just outside contacts."""
     policy = replace(
         policy_for(irregular),
         sun_exclusion_deg=20.0,
@@ -89,15 +89,18 @@ def test_links_exist_exactly_where_the_policy_allows(irregular: Sky) -> None:
         age_margin=False,
     )
     plan = build_plan(irregular, policy, NOON, NOON + 40 * MINUTE)
-    rng, checked = random.Random(5), 0
+    rng = random.Random(5)
+    checked = 0
     rows = rng.sample(range(plan.n_contacts), 300)
     for row in rows:
-        a, b = int(plan.a[row]), int(plan.b[row])
-        begin, finish = int(plan.begin[row]), int(plan.finish[row])
+        a = int(plan.a[row])
+        b = int(plan.b[row])
+        begin = int(plan.begin[row])
+        finish = int(plan.finish[row])
         assert laser_possible(irregular, policy, a, b, rng.randrange(begin, finish))
-        # Turning rates change slowly near their peak: 5 ms either way.
+        # Slew rates change slowly near their peak, so test 5 ms to either side of the boundary.
         for edge, offset in ((begin, 5 * MILLISECOND), (finish, -5 * MILLISECOND)):
-            # Ends on whole slots are choices; the others are geometry.
+            # Boundaries on multiples of 30 s come from pair selection, all others from geometry.
             if edge % (30 * SECOND) and begin < edge + offset < finish:
                 checked += 1
                 assert laser_possible(irregular, policy, a, b, edge + offset)
@@ -110,7 +113,8 @@ def test_the_sun_interrupts_links() -> None:
     dark = replace(policy_for(sky), age_margin=False, sun_exclusion_deg=None)
     blind = replace(dark, sun_exclusion_deg=3.0)
     end = NOON + 2 * HOUR
-    without, with_sun = build_plan(sky, dark, NOON, end), build_plan(sky, blind, NOON, end)
+    without = build_plan(sky, dark, NOON, end)
+    with_sun = build_plan(sky, blind, NOON, end)
     assert with_sun.n_contacts > without.n_contacts
     total = [int((plan.finish - plan.begin).sum()) for plan in (without, with_sun)]
     assert 0.9 < total[1] / total[0] < 1
@@ -130,7 +134,7 @@ def test_contacts_shrink_as_elements_age(irregular: Sky) -> None:
     day = NOON + 24 * HOUR
     fresh = build_plan(irregular, replace(policy, age_margin=False), day, day + HOUR)
     aged = build_plan(irregular, policy, day, day + HOUR)
-    # 30 hours at the begin: 20 s a day make 25 s at either geometric edge.
+    # The elements are 30 hours old at the start, so 20 s per day trims 25 s from each end.
     moved = [
         finish - aged_finish
         for (a, b, finish), aged_finish in _last_edges(fresh, aged)
@@ -141,18 +145,24 @@ def test_contacts_shrink_as_elements_age(irregular: Sky) -> None:
 
 
 def _last_edges(fresh: ContactPlan, aged: ContactPlan) -> list[tuple[tuple[int, int, int], int]]:
-    """For each pair with one contact in both plans, its finish in either."""
+    """Return the end times in both plans of each pair that has exactly one contact in each.
+
+    Each entry is ((a, b, end in `fresh`), end in `aged`).
+    """
     edges = []
     for row in range(fresh.n_contacts):
-        a, b = int(fresh.a[row]), int(fresh.b[row])
-        fresh_contacts, aged_contacts = fresh.contacts_between(a, b), aged.contacts_between(a, b)
+        a = int(fresh.a[row])
+        b = int(fresh.b[row])
+        fresh_contacts = fresh.contacts_between(a, b)
+        aged_contacts = aged.contacts_between(a, b)
         if len(fresh_contacts) == len(aged_contacts) == 1:
             edges.append(((a, b, fresh_contacts[0].finish), aged_contacts[0].finish))
     return edges
 
 
 def test_tiny_noise_changes_no_link(irregular: Sky) -> None:
-    policy, block = policy_for(irregular), NOON // BLOCK_NS
+    policy = policy_for(irregular)
+    block = NOON // BLOCK_NS
     nudged = sky_of(irregular_elements(nudge=1e-9))
     assert (
         select_pairs(irregular, policy, block).pairs == select_pairs(nudged, policy, block).pairs
@@ -160,7 +170,8 @@ def test_tiny_noise_changes_no_link(irregular: Sky) -> None:
 
 
 def test_a_moved_satellite_changes_its_own_links_and_few_others(irregular: Sky) -> None:
-    policy, block = policy_for(irregular), NOON // BLOCK_NS
+    policy = policy_for(irregular)
+    block = NOON // BLOCK_NS
     before = select_pairs(irregular, policy, block).pairs
     for satellite in (3, 77, 150):
         elements = irregular_elements()
@@ -173,7 +184,10 @@ def test_a_moved_satellite_changes_its_own_links_and_few_others(irregular: Sky) 
 @pytest.mark.parametrize("isl", ["fitted", "nearest"])
 @pytest.mark.parametrize("ground", ["all", "longest"])
 def test_an_updated_plan_equals_one_built_anew(isl: str, ground: str) -> None:
-    """Across two blocks; satellites move a little, far, out of range, or cannot be propagated."""
+    """A patched plan equals a rebuilt one, in a window that spans two selection blocks.
+
+    The changed satellites move slightly, move far, move out of range or fail to propagate.
+    """
     elements = irregular_elements()
     sky = sky_of(elements, (find_city("London"), find_city("Quito")))
     policy = replace(policy_for(sky), isl=isl, ground=ground)
@@ -194,8 +208,9 @@ def test_an_updated_plan_equals_one_built_anew(isl: str, ground: str) -> None:
         assert updated.trajectory is not None and rebuilt.trajectory is not None
         at = plan.start + 7 * SECOND
         assert updated.light_time_ns(0, 3, at) == rebuilt.light_time_ns(0, 3, at)
-        if satellite != 77:  # later updates start from either kind of states
-            updated_path, rebuilt_path = updated.trajectory, rebuilt.trajectory
+        if satellite != 77:  # so that updates start from both merged and overlaid states
+            updated_path = updated.trajectory
+            rebuilt_path = rebuilt.trajectory
             assert np.array_equal(updated_path.positions, rebuilt_path.positions, equal_nan=True)
             assert np.array_equal(updated_path.velocities, rebuilt_path.velocities, equal_nan=True)
         plan = updated
@@ -212,7 +227,7 @@ def test_changed_elements_give_the_digest_of_the_changed_catalogue() -> None:
 
 @pytest.mark.parametrize("preset", ["oneweb", "starlink-3", "telesat-1"])
 def test_shells_without_slots_become_one_mesh(preset: str) -> None:
-    """With lasting links, also for a star with its counter-rotating seam."""
+    """Long-lived links connect a shell, even a Walker star with its counter-rotating seam."""
     sky = sky_from_preset(preset)
     policy = LinkPolicy(isl="fitted", acquisition_ns=15 * SECOND)
     plan = build_plan(sky, policy, NOON + JOIN_NS, NOON + JOIN_NS + HOUR)
@@ -225,10 +240,10 @@ def test_shells_without_slots_become_one_mesh(preset: str) -> None:
 @needs_shared
 @pytest.mark.long
 def test_starlink_meets_the_goals_of_topology(starlink: Sky) -> None:
-    """Over a join of two blocks: one mesh, nearly all terminals in use, few acquisitions."""
+    """Starlink stays connected across a block boundary, with few idle terminals and low churn."""
     start = parse_time("2025-09-23T11:30:00Z")
-    # With three terminals a batch of 25 rising satellites has one link, and is cut off for minutes
-    # while two blocks join.
+    # With three terminals, a batch of 25 climbing satellites has only one link to the rest, and is
+    # cut off for minutes during the block transition.
     for terminals, degree, largest in ((4, 3.95, 0.999), (3, 2.95, 0.996)):
         policy = replace(policy_for(starlink), terminals=terminals)
         figures = topology_metrics(
@@ -242,14 +257,13 @@ def test_starlink_meets_the_goals_of_topology(starlink: Sky) -> None:
 @needs_shared
 @pytest.mark.long
 def test_tiny_noise_changes_no_link_of_starlink(starlink: Sky) -> None:
-    policy, block = policy_for(starlink), NOON // BLOCK_NS
+    policy = policy_for(starlink)
+    block = NOON // BLOCK_NS
     text = (SHARED / "catalog/starlink-2025-09-23.tle").read_text()
     nudged = [
         replace(e, line1="", line2="", raan_deg=e.raan_deg + 1e-9, bstar=e.bstar)
         for e in parse_catalog(text).elements
     ]
-    before, after = (
-        select_pairs(starlink, policy, block),
-        select_pairs(sky_of(nudged), policy, block),
-    )
+    before = select_pairs(starlink, policy, block)
+    after = select_pairs(sky_of(nudged), policy, block)
     assert (before.pairs == after.pairs).all()

@@ -1,4 +1,4 @@
-"""Ground links: to all satellites in view, or to as many as a station has antennas."""
+"""Tests of ground links, both to all satellites in view and limited by a station's antennas."""
 
 from __future__ import annotations
 
@@ -25,6 +25,7 @@ from meshd.sky.elements import make_catalog
 from protocols.types import HOUR, MINUTE
 
 T0 = parse_time("2026-06-28T12:07:00Z")
+"""The start of the planning window in these tests."""
 
 
 @pytest.fixture(scope="module")
@@ -38,7 +39,7 @@ def plan_of(sky: Sky, ground: str, antennas: int = 1) -> ContactPlan:
 
 
 def elevations(sky: Sky, station: int, at: int) -> np.ndarray:
-    """Sine of the elevation of every satellite, from the propagator."""
+    """Return the sine of each satellite's elevation at a station, computed from the propagator."""
     positions, _ = sky.states(at)
     away = positions[: sky.n_satellites] - positions[sky.n_satellites + station]
     up = sky.zeniths(np.array([at]))[0, station]
@@ -47,7 +48,7 @@ def elevations(sky: Sky, station: int, at: int) -> np.ndarray:
 
 @pytest.mark.parametrize("elevation_deg", [0.0, 5.0, 25.0, 60.0])
 def test_no_pass_is_lost_by_skipping_knots(elevation_deg: float) -> None:
-    """On low, high and distant orbits: the same spans as with every satellite at every knot."""
+    """Skipping samples finds the same passes as a full scan, in low, high and eccentric orbits."""
     stations = [GroundStation(f"at {lat}", lat, 10.0) for lat in (-90.0, -53.0, 0.0, 40.0, 89.0)]
     orbits = [(15.9, 1e-4), (15.1, 0.01), (12.0, 0.1), (2.006, 0.74), (1.003, 1e-4)]
     rows = [
@@ -86,7 +87,8 @@ def test_the_highest_satellite_at_the_start_of_a_slot_is_held_through_it(
 
 
 def test_the_satellite_in_view_for_longest_is_held_until_it_sets(sky: Sky) -> None:
-    all_links, plan = plan_of(sky, "all"), plan_of(sky, "longest")
+    all_links = plan_of(sky, "all")
+    plan = plan_of(sky, "longest")
     assert plan.n_contacts < plan_of(sky, "highest").n_contacts
     sets = 0
     for station in (sky.n_satellites, sky.n_satellites + 1):

@@ -1,4 +1,4 @@
-"""Matching of terminals, intervals and candidates, each against a slow plain version."""
+"""Tests of the matching, interval diff and ranking kernels against simple reference versions."""
 
 from __future__ import annotations
 
@@ -13,11 +13,12 @@ from meshd.kernels.matching import match, match_sides, parts
 from meshd.kernels.pair_ranking import RankedPairs, replaced
 
 N = 9
+"""Number of satellites in the generated graphs."""
 
 
 @st.composite
 def pairs(draw: st.DrawFn) -> list[tuple[int, int, int]]:
-    """Random pairs (i < j) with i's side, best first."""
+    """Generate a ranked list of pairs (i, j, side), where i < j and `side` is the terminal of i."""
     all_pairs = [(i, j) for i in range(N) for j in range(i + 1, N)]
     drawn = draw(st.lists(st.sampled_from(all_pairs), unique=True))
     return [(i, j, draw(st.integers(0, 3))) for i, j in drawn]
@@ -29,8 +30,10 @@ def columns(rows: list[tuple[int, int, int]]) -> tuple[np.ndarray, np.ndarray, n
 
 
 def match_in_three_passes(rows: list[tuple[int, int, int]], free: list[int]) -> list[int]:
-    """Plain matching: three passes, each over every pair."""
-    graph, used, free_terminals = networkx.Graph(), set[tuple[int, int]](), list(free)
+    """Compute the result of `match_sides` naively, with three full passes over all pairs."""
+    graph = networkx.Graph()
+    used = set[tuple[int, int]]()
+    free_terminals = list(free)
     graph.add_nodes_from(range(N))
     matched = [0] * len(rows)
     for pass_name in ("span", "sides", "any"):
@@ -45,7 +48,8 @@ def match_in_three_passes(rows: list[tuple[int, int, int]], free: list[int]) -> 
             if pass_name == "span" and networkx.has_path(graph, i, j):
                 continue
             matched[row] = 1
-            free_terminals[i], free_terminals[j] = free_terminals[i] - 1, free_terminals[j] - 1
+            free_terminals[i] = free_terminals[i] - 1
+            free_terminals[j] = free_terminals[j] - 1
             graph.add_edge(i, j)
             used |= ends if pass_name != "any" else set()
     return matched
@@ -63,20 +67,19 @@ def test_sides_are_matched_as_in_three_plain_passes(
 
 
 def test_more_pairs_than_one_batch_are_matched_correctly() -> None:
-    """More pairs than are filtered at once."""
+    """The matching is correct when there are more pairs than the kernel filters in one batch."""
     rng = np.random.default_rng(1)
-    n, count = 400, 9_000
+    n = 400
+    count = 9_000
     i = rng.integers(0, n, count)
     j = (i + rng.integers(1, n, count)) % n
     side = rng.integers(0, 4, count).astype(np.int8)
     free = rng.integers(0, 5, n).astype(np.int8)
     result = match_sides(i, j, side, free.copy())
-    part, used, free_terminals, matched = (
-        list(range(n)),
-        set[tuple[int, int]](),
-        free.tolist(),
-        [0] * count,
-    )
+    part = list(range(n))
+    used = set[tuple[int, int]]()
+    free_terminals = free.tolist()
+    matched = [0] * count
     for pass_name in ("span", "sides", "any"):
         for row, (a, b, own) in enumerate(zip(i.tolist(), j.tolist(), side.tolist(), strict=True)):
             ends = {(a, own), (b, own ^ 1)}
@@ -90,8 +93,10 @@ def test_more_pairs_than_one_batch_are_matched_correctly() -> None:
                 continue
             if pass_name == "span":
                 part = [part[a] if p == part[b] else p for p in part]
-            matched[row], used = 1, used | ends
-            free_terminals[a], free_terminals[b] = free_terminals[a] - 1, free_terminals[b] - 1
+            matched[row] = 1
+            used = used | ends
+            free_terminals[a] = free_terminals[a] - 1
+            free_terminals[b] = free_terminals[b] - 1
     assert result.tolist() == matched
 
 
@@ -100,13 +105,12 @@ def test_any_terminals_are_matched_in_order(
     rows: list[tuple[int, int, int]], free: list[int]
 ) -> None:
     i, j, _ = columns(rows)
-    free_terminals, matched = list(free), []
+    free_terminals = list(free)
+    matched = []
     for a, b, _ in rows:
         matched.append(int(free_terminals[a] > 0 and free_terminals[b] > 0))
-        free_terminals[a], free_terminals[b] = (
-            free_terminals[a] - matched[-1],
-            free_terminals[b] - matched[-1],
-        )
+        free_terminals[a] = free_terminals[a] - matched[-1]
+        free_terminals[b] = free_terminals[b] - matched[-1]
     assert match(i, j, np.array(free, dtype=np.int8)).tolist() == matched
 
 
@@ -137,7 +141,7 @@ def test_differing_intervals_are_those_in_one_list_alone(
 
 @pytest.mark.parametrize("satellite", range(4))
 def test_candidates_of_one_satellite_are_replaced_in_order(satellite: int) -> None:
-    """Equal keys are ordered by pair, as in a new list."""
+    """Candidates with equal keys end up ordered by pair, as they would in a freshly built list."""
     rng = np.random.default_rng(satellite)
     all_rows = [(int(rng.integers(3)), i, j) for i in range(6) for j in range(i + 1, 6)]
     others = sorted(row for row in all_rows if satellite not in row[1:])

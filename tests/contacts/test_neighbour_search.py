@@ -1,4 +1,7 @@
-"""Neighbour search: all near pairs of a sparse constellation, a fixed subset of a dense one."""
+"""Tests of the search for candidate laser pairs.
+
+It must find all close pairs of a sparse constellation, and a deterministic subset in a dense one.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +17,7 @@ from meshd.sky import WALKER_EPOCH, Sky, sky_from_preset
 from protocols.types import MINUTE, SECOND
 
 BLOCK = WALKER_EPOCH // BLOCK_NS
+"""The number of the three-hour selection block that contains the epoch of Walker shells."""
 
 
 @pytest.fixture(scope="module")
@@ -34,7 +38,7 @@ def orbits_at(sky: Sky, at: int) -> Orbits:
 
 
 def test_every_pair_that_stays_near_around_the_orbit_is_found() -> None:
-    """Against plain distances over a whole orbit."""
+    """The candidate pairs match those found from distances sampled over a whole orbit."""
     sky = sky_from_preset("kuiper-3")
     orbits = orbits_of(sky)
     period_ns = round(2 * np.pi / float(orbits.motion_rad_s[0]) * SECOND)
@@ -49,7 +53,8 @@ def test_every_pair_that_stays_near_around_the_orbit_is_found() -> None:
 
 
 def test_in_a_dense_constellation_each_satellite_gets_some_hundred_neighbours(sunrise: Sky) -> None:
-    orbits, n = orbits_of(sunrise), sunrise.n_satellites
+    orbits = orbits_of(sunrise)
+    n = sunrise.n_satellites
     i, j = near_pairs(orbits, np.arange(n))
     assert (i < j).all() and (np.diff(i * n + j) > 0).all()
     neighbour_counts = np.bincount(i, minlength=n) + np.bincount(j, minlength=n)
@@ -64,9 +69,10 @@ def test_in_a_dense_constellation_each_satellite_gets_some_hundred_neighbours(su
 
 @pytest.mark.long
 def test_fifty_thousand_satellites_in_129_rings_are_one_mesh(sunrise: Sky) -> None:
-    at = WALKER_EPOCH + BLOCK_NS // 2  # far from a join of two blocks
+    at = WALKER_EPOCH + BLOCK_NS // 2  # far from a block transition
     plan = build_plan(sunrise, policy_for(sunrise), at, at + MINUTE)
-    rows, n = plan.open_rows(at), sunrise.n_satellites
+    rows = plan.open_rows(at)
+    n = sunrise.n_satellites
     degree = np.bincount(plan.a[rows], minlength=n) + np.bincount(plan.b[rows], minlength=n)
     assert degree.max() == 4 and degree.mean() > 3.95
     assert not parts(plan.a[rows], plan.b[rows], n).any()  # all are connected to the first

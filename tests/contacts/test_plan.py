@@ -1,4 +1,4 @@
-"""Queries of a contact plan."""
+"""Tests of the queries that a contact plan answers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from protocols.errors import NotFound
 from protocols.types import HOUR, MINUTE, SECOND
 
 T0 = parse_time("2026-06-28T12:00:00Z")
+"""The start of the planning window in these tests."""
+
 SATELLITES = ("satellite",) * 4
+"""The site kinds of a small plan with four satellites and no ground stations."""
 
 
 @pytest.fixture
@@ -85,7 +88,8 @@ def test_a_built_plan_is_in_order_and_inside_its_window() -> None:
     assert rows == sorted(rows)
     assert all(a < b and T0 <= begin < finish <= T0 + HOUR for begin, a, b, finish in rows)
     for site in range(plan.n_sites):
-        at, seen = T0 - 1, []
+        at = T0 - 1
+        seen = []
         while (change := plan.next_change(site, at)) is not None:
             seen.append(change)
             at = change
@@ -97,7 +101,7 @@ def test_contacts_of_one_pair_do_not_overlap() -> None:
     sky = sky_from_preset("starlink-4", [find_city("Oslo"), find_city("Quito")])
     plan = build_plan(sky, policy_for(sky), T0, T0 + 2 * HOUR)
     for a in range(plan.n_sites):
-        for b in {contact.peer for contact in plan.contacts_of(a)}:
+        for b in sorted({contact.peer for contact in plan.contacts_of(a)}):
             contacts = plan.contacts_between(a, b)
             assert all(earlier.finish < later.begin for earlier, later in pairwise(contacts))
 

@@ -1,4 +1,4 @@
-"""Encoded plans, and the differences between two plans."""
+"""Tests of the plan file format and of the comparison of two plans."""
 
 from __future__ import annotations
 
@@ -17,6 +17,7 @@ from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE
 
 T0 = parse_time("2026-06-28T12:00:00Z")
+"""The start of the planning window in these tests."""
 
 
 @pytest.fixture(scope="module")
@@ -57,7 +58,7 @@ def test_damaged_files_are_refused(plan: ContactPlan, sky: Sky, data: st.DataObj
 
 
 def test_a_change_of_any_byte_is_refused(plan: ContactPlan, sky: Sky) -> None:
-    """Bytes of the header included, which name the policy."""
+    """The checksum covers every byte, including those of the header that identify the policy."""
     encoded = encode_plan(plan)
     for at in range(len(encoded)):
         with pytest.raises(InputError):
@@ -76,7 +77,9 @@ def test_changes_name_the_contacts_that_differ() -> None:
 
 
 def test_sites_are_compared_by_name_whatever_their_order() -> None:
-    """As in the catalogue of another day, with one satellite more and another less."""
+    """Plans can be compared when one has a satellite that the other lacks, as with new
+    catalogues.
+    """
     kinds = ("satellite",) * 3
     old = plan_from_contacts(kinds, [(0, 1, 0, 50), (1, 2, 0, 9)], 1, (0, 100), ("a", "b", "c"))
     new = plan_from_contacts(kinds, [(0, 1, 0, 50), (0, 2, 0, 9)], 1, (0, 100), ("b", "a", "d"))
@@ -86,7 +89,7 @@ def test_sites_are_compared_by_name_whatever_their_order() -> None:
 
 
 def test_a_plan_of_old_elements_survives_encoding() -> None:
-    """Contacts shrink with the age of elements, by whole milliseconds: files store no fractions."""
+    """The margin for old elements is whole milliseconds, because plan files store no fractions."""
     sky = load_sky(["sim/experiments/oneweb-2025-09-23.tle"]).sky
     start = parse_time("2025-09-23T07:00:00Z")
     plan = build_plan(sky, policy_for(sky), start, start + HOUR)

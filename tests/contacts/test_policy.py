@@ -1,4 +1,4 @@
-"""Link policies: the default for a constellation, and rules that change it."""
+"""Tests of link policies: the default for each constellation, and settings that override it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,9 @@ def test_empty_rules_leave_the_default_policy() -> None:
 
 
 def test_a_stated_elevation_replaces_the_limit_of_length() -> None:
-    """Hypatia's ground links are limited by their length alone."""
+    """Hypatia limits ground links only by range, but an explicit minimum elevation
+    overrides that.
+    """
     sky = sky_from_preset("hypatia:kuiper_630")
     epoch = parse_time("2000-01-01T00:00:00Z")
     plain, strict = (
@@ -119,7 +121,7 @@ def test_an_invalid_rule_is_named(text: str, message: str) -> None:
 
 
 def test_a_cluster_of_satellites_is_connected():
-    """81 satellites within a kilometre of each other: nearer than links elsewhere may be."""
+    """A cluster of 81 satellites within a kilometre is linked despite the usual minimum range."""
     sky = sky_from_preset("suncatcher")
     plan = build_plan(sky, policy_for(sky), WALKER_EPOCH, WALKER_EPOCH + HOUR)
     for at in range(plan.start, plan.end, 5 * MINUTE):

@@ -1,4 +1,4 @@
-"""Shells and planes recognised in a catalogue."""
+"""Tests of the detection of shells and orbital planes in a catalogue."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ from meshd.sky.mean import mean_elements
 from meshd.sky.presets import shells_of
 
 SHARED = Path(__file__).parents[3] / "shared"
+"""The optional directory beside the repository that holds real satellite catalogues."""
+
 needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="../shared is not here")
 
 
@@ -23,7 +25,7 @@ def test_shells_of_a_generated_catalogue_are_recognised() -> None:
     assert len(structure.shells) == len(expected)
     for shell, (inclination, height, planes) in zip(structure.shells, expected, strict=True):
         assert shell.inclination_deg == pytest.approx(inclination, abs=0.01)
-        assert shell.altitude_km == pytest.approx(height, abs=10.0)  # Kozai's and Brouwer's motion
+        assert shell.altitude_km == pytest.approx(height, abs=10.0)  # Kozai vs Brouwer mean motion
         assert shell.planes == planes
     assert structure.unassigned == 8
     assert sum(shell.satellites for shell in structure.shells) == len(elements) - 8
@@ -53,7 +55,7 @@ def test_walker_shells_of_a_preset_are_recognised(name: str) -> None:
 def test_structure_of_real_catalogues(
     name: str, shells: int, in_shells: int, in_planes: int, planes: int
 ) -> None:
-    """The figures of independent prototypes."""
+    """The shell and plane counts equal those that independent prototypes found."""
     text = (SHARED / f"catalog/{name}-2025-09-23.tle").read_text()
     sky = sky_from_catalog(parse_catalog(text))
     structure = structure_of(mean_elements(sky.satellites, NOON))

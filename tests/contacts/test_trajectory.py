@@ -1,4 +1,4 @@
-"""Trajectories with replaced sites share the other arrays and are equal to the bit."""
+"""Tests that replacing sites in a trajectory gives exact results and leaves the original intact."""
 
 from __future__ import annotations
 
@@ -7,7 +7,11 @@ import numpy as np
 from meshd.contacts.trajectory import MOVED_MAX, Trajectory, trajectory_of
 from protocols.types import SECOND
 
-SITES, KNOTS = 2 * MOVED_MAX, 5
+SITES = 2 * MOVED_MAX
+"""Number of sites in the test trajectory: enough to overflow the overlay of replaced sites."""
+
+KNOTS = 5
+"""Number of sample times in the test trajectory."""
 
 
 def states(seed: int, *shape: int) -> tuple[np.ndarray, np.ndarray]:

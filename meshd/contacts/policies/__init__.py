@@ -1,6 +1,6 @@
-"""One file a policy: which of the pairs in view have a link.
+"""The link selection policies, which decide which of the visible pairs of sites get a link.
 
-Lasers: `plus_grid.py` has fixed pairs, `fitted.py` lasting ones, `nearest.py` those of the moment,
-`own.py` those of a user's function.
-Start with `plus_grid.py`, the simplest. `ground.py` has the links of ground stations.
+For lasers, `plus_grid.py` has fixed pairs and is the simplest place to start. `fitted.py` selects
+long-lived pairs, `nearest.py` selects short-lived pairs of nearby satellites, and `own.py` calls a
+user-defined function. `ground.py` selects the satellites that ground stations link to.
 """

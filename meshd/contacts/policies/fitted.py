@@ -1,16 +1,18 @@
-"""Lasting laser pairs for a real catalogue, the same on every node without a message.
+"""The `fitted` policy, which selects long-lived laser pairs in a real satellite catalogue.
 
-A catalogue has no slots, and neighbours come and go, so pairs are selected for blocks of time
-aligned on UTC, from what nearly does not change as satellites move (`kernels/pair_ranking.py`).
-Most links of one block are selected again in the next. Where two blocks differ, satellites change
-over plane after plane, so that the whole mesh is not without links at once. The reasons are in
-docs/design/contacts.md.
+The selection is deterministic, so all nodes agree on it without exchanging messages. A catalogue
+has no grid slots and neighbours change over time. Pairs are therefore selected for three-hour
+blocks aligned to UTC, from quantities that barely change as satellites move
+(`kernels/pair_ranking.py`). Most pairs are selected again in the next block. The others change over
+one orbital plane at a time, so that the whole mesh never loses its links at once.
+docs/design/contacts.md gives the reasons.
 
-Four terminals a satellite: ahead, behind, east, west. East means a plane whose node lies further
-east; seen from the satellite that is starboard on the way up and port on the way down.
+Each satellite has four terminals: ahead, behind, east and west. East means towards a plane whose
+ascending node lies further east, which is starboard while the satellite flies north and port while
+it flies south.
 
-`PairSelections` has the pairs of all blocks; `select_pairs` selects those of one. Its candidates
-are pairs that stay near each other all around their orbits: `near_pairs`.
+`select_pairs` selects the pairs of one block, and `PairSelections` caches and joins the blocks. The
+candidates come from `near_pairs`: satellites that stay close throughout their orbits.
 """
 
 from __future__ import annotations
@@ -39,52 +41,98 @@ from meshd.sky.sky import Sky
 from protocols.types import HOUR, MINUTE, SECOND, Instant
 
 BLOCK_NS = 3 * HOUR
+"""Length of a block: the period, aligned to UTC, for which long-lived laser pairs are selected."""
+
 JOIN_NS = 30 * MINUTE
+"""Length of the transition at the start of a block, in which satellites switch to its new pairs."""
+
 SLOT_NS = 30 * SECOND
-"""Satellites change over from one block to the next within JOIN_NS of the join, slot by slot."""
+"""Interval at which successive groups of satellites switch pairs during a block transition."""
 
 BLOCKS_MAX = 4
-"""Blocks that are cached."""
+"""Maximum number of three-hour blocks whose pair selections are cached."""
 
 PHASES = 8
-"""Blocks for which a pair keeps its rank."""
+"""Number of consecutive three-hour blocks for which a candidate pair keeps its rank.
+
+Pairs are hashed into this many groups, and a different group is re-ranked at each block.
+"""
 
 SMALL_COMPONENT = 0.1
-"""Satellites in a component of less than this part of all keep a terminal free."""
+"""Fraction of all satellites below which a connected component counts as small.
+
+Each satellite of a small component keeps one terminal free for a link to the rest of the mesh.
+"""
 
 LINKED_SHELLS = 8
-"""So does every so many-th satellite where there are several shells."""
+"""Spacing of the satellites that keep a terminal free for links between shells: one in eight."""
 
 RING_KM = 800.0
-SIDE_KM = 1_600.0
-"""Best mean ranges along a plane and across: with these 20 city pairs had the shortest routes."""
+"""Preferred mean length of a laser link along an orbital plane.
 
-_BIN_KM = 200.0  # wide, so that links do not change over a few km of drift
-_SIGHT_MARGIN_KM = 30.0  # orbits are not quite circles: +-10 km of J2 at both ends
-# Along-track drift of a pair in km an hour: under 20 it lasts a day, under 200 some hours.
+Together with `SIDE_KM`, this value gave the shortest routes between 20 pairs of cities.
+"""
+
+SIDE_KM = 1_600.0
+"""Preferred mean length of a laser link between orbital planes.
+
+Together with `RING_KM`, this value gave the shortest routes between 20 pairs of cities.
+"""
+
+_BIN_KM = 200.0
+"""Width of the bins in which a pair's deviation from the preferred geometry is ranked.
+
+The bins are wide so that a few km of drift do not change the selection.
+"""
+
+_SIGHT_MARGIN_KM = 30.0
+"""Safety margin subtracted from the longest line of sight that clears the atmosphere.
+
+Orbits are not quite circular: the Earth's oblateness (J2) moves each end by up to 10 km either way.
+"""
+
 _SLOW_KM_H = 20.0
+"""Along-track drift between two satellites below which their link lasts about a day."""
+
 _QUICK_KM_H = 200.0
+"""Along-track drift between two satellites below which their link lasts a few hours."""
 
 MEAN_RANGE_MAX_KM = 3_000.0
+"""Maximum distance, averaged over an orbit, between the satellites of a long-lived pair.
+
+The limit suits dense, low shells. `SPARSE_MAX` and `HIGH_KM` define the exemptions.
+"""
 
 SPARSE_MAX = 256
+"""Maximum number of satellites in a constellation that is exempt from `MEAN_RANGE_MAX_KM`."""
+
 HIGH_MAX = 4_096
+"""Maximum number of satellites above `HIGH_KM` for which `MEAN_RANGE_MAX_KM` is waived."""
+
 HIGH_KM = 2_000.0
-"""That range is for dense low shells. It does not hold in a sky of up to SPARSE_MAX satellites, nor
-among up to HIGH_MAX above HIGH_KM."""
+"""Altitude above which pairs of satellites are exempt from `MEAN_RANGE_MAX_KM`.
+
+The exemption applies only if at most `HIGH_MAX` satellites fly that high.
+"""
 
 _ONE_CLASS_MAX = 12_000
-"""Up to so many satellites each is compared with all others."""
+"""Maximum number of satellites for which the candidate search compares every pair."""
 
 _NEAR_WANTED = 256
-"""With more, each has about so many near candidates, to a factor of the root of 2."""
+"""Target number of candidate peers per satellite if there are more than `_ONE_CLASS_MAX`.
+
+The mean number is within a factor of sqrt(2) of this target.
+"""
 
 _SAMPLE = 256
+"""Approximate number of satellites sampled to estimate how many close neighbours each has."""
+
 _ROWS_AT_ONCE = 1_024
+"""Number of satellites per matrix product in the candidate search, which bounds its memory."""
 
 
 class PairSelections:
-    """The lasting pairs of a sky under a policy, block by block."""
+    """A cache of a constellation's long-lived laser pairs, selected per three-hour block."""
 
     def __init__(self, sky: Sky, policy: LinkPolicy) -> None:
         self._sky = sky
@@ -92,6 +140,7 @@ class PairSelections:
         self._blocks: dict[int, PairSelection] = {}
 
     def block(self, number: int) -> PairSelection:
+        """Return the selection for the block that starts at `number * BLOCK_NS`, and cache it."""
         if number not in self._blocks:
             if len(self._blocks) >= BLOCKS_MAX:
                 del self._blocks[min(self._blocks)]
@@ -99,7 +148,9 @@ class PairSelections:
         return self._blocks[number]
 
     def changed(self, sky: Sky, satellite: int) -> PairSelections:
-        """The selections after one satellite's elements have changed; cached blocks are updated."""
+        """Return a copy whose cached blocks are updated for one satellite's new elements
+        in `sky`.
+        """
         other = PairSelections(sky, self._policy)
         other._blocks = {
             number: reselect_pairs(block, number, sky, self._policy, satellite)
@@ -108,13 +159,13 @@ class PairSelections:
         return other
 
     def runs(self, start: Instant, end: Instant) -> Intervals:
-        """When each lasting pair is selected, for all blocks that reach into [start, end).
+        """Return when each long-lived pair is selected, in all blocks that overlap [start, end).
 
-        `pair` is a * n + b.
+        A pair of satellites (a, b) has the key `a * n + b`, where n is the number of satellites.
         """
         first = start // BLOCK_NS
         if start - first * BLOCK_NS < JOIN_NS:
-            first -= 1  # its links may not have ended
+            first -= 1  # links of the previous block last into the transition
         blocks: list[Intervals] = []
         for number in range(first, -(-end // BLOCK_NS)):
             selection = self.block(number)
@@ -129,10 +180,11 @@ class PairSelections:
 
 
 def changeover_slots(orbits: Orbits) -> IntArray:
-    """At which slot after a join each satellite changes over, (n,).
+    """Return the 30 s slot of a block transition in which each satellite switches to new pairs.
 
-    By the distance of its node from the equinox, folded: neighbours have the same slot or the next,
-    and a satellite's slot follows from its own elements alone.
+    The slot is proportional to the absolute angle between the satellite's ascending node and the
+    vernal equinox. Neighbours thus get the same or an adjacent slot, and each slot depends only on
+    the satellite's own elements.
     """
     slots = JOIN_NS // SLOT_NS
     node = np.abs(np.arctan2(orbits.normal[:, 0], -orbits.normal[:, 1]))
@@ -141,7 +193,11 @@ def changeover_slots(orbits: Orbits) -> IntArray:
 
 
 class _Join(NamedTuple):
-    """What changes where one block follows another: pairs, ascending, and when after the join."""
+    """The laser pairs that end and begin in the transition from one block to the next.
+
+    `old` and `new` hold ascending pair keys. `until_ns` says when each old pair ends and `from_ns`
+    when each new pair begins, both measured from the block boundary.
+    """
 
     old: IntArray
     until_ns: IntArray
@@ -150,10 +206,11 @@ class _Join(NamedTuple):
 
 
 def _join(before: IntArray, after: PairSelection, terminals: int) -> _Join:
-    """A new pair begins at the later slot of its ends; an old one ends when its terminal is needed.
+    """Schedule the transition from the pairs `before` to the pairs of the next block.
 
-    A satellite's old links end one by one as its new ones begin and no terminal is free: so it
-    never needs more terminals than it has.
+    A new pair begins at the later changeover slot of its two satellites. An old link is kept until
+    a new one needs its terminal, or until the transition ends. A satellite therefore never needs
+    more terminals than it has.
     """
     n = after.every.motion_rad_s.size
     old = np.setdiff1d(before, after.pairs, assume_unique=True)
@@ -161,7 +218,7 @@ def _join(before: IntArray, after: PairSelection, terminals: int) -> _Join:
     slot = changeover_slots(_only(after.every, 0))
     from_ns = np.maximum(slot[new // n], slot[new % n]) * SLOT_NS
     used = np.bincount(before // n, minlength=n) + np.bincount(before % n, minlength=n)
-    # Both ends of every link as rows, by satellite; new ones in order of their begin.
+    # List both ends of every link, grouped by satellite, with new links sorted by start time.
     satellite = np.concatenate([new // n, new % n])
     start = np.concatenate([from_ns, from_ns])
     order = np.lexsort((start, satellite))
@@ -177,27 +234,28 @@ def _join(before: IntArray, after: PairSelection, terminals: int) -> _Join:
 
 
 class PairSelection(NamedTuple):
-    """The pairs of one block, and all candidates."""
+    """The long-lived laser pairs selected for one block, with the data needed to update them."""
 
     every: Orbits
-    """At the block's middle, then at the reference instants."""
+    """The orbits of all satellites at the block's midpoint, then at each ranking reference time."""
     candidates: RankedPairs
-    """Best first."""
+    """All pairs that can hold a link throughout the block, best first."""
     pairs: IntArray
-    """The selected pairs as a * n + b, ascending."""
+    """The selected pairs (a, b) as ascending keys `a * n + b`, for n satellites."""
 
 
 def select_pairs(sky: Sky, policy: LinkPolicy, block: int) -> PairSelection:
-    """The lasting pairs of the block that begins at `block * BLOCK_NS`.
+    """Select the long-lived laser pairs for the block that starts at `block * BLOCK_NS`.
 
-    Only pairs in view of each other all around the orbit, all through the block. Greedy, one link a
-    terminal, best first: by how slowly they drift apart, then by how near they are to the best
-    range and straight ahead or abeam, then by a hash of the two. First come links that connect
-    separate components, so that the mesh is one; then each terminal keeps to its own side; then
-    free ones take any.
+    Candidates are the pairs that stay in view of each other for the whole block. They are ranked by
+    how slowly they drift apart, then by how close they are to the preferred range and to being
+    straight ahead or abeam, then by a hash. Greedy matching assigns one link per terminal in three
+    passes: links that join separate components, so that the mesh is connected; links for which both
+    satellites have the terminal on the proper side free; and links on any free terminals.
 
-    A pair is ranked by its positions at a reference instant that stays for PHASES blocks, and
-    changes for each pair at another block: so few ranks, and few links, change between blocks.
+    A pair is ranked by its geometry at a reference time that stays fixed for `PHASES` blocks. The
+    reference times of different pairs advance at different blocks, so few ranks and few links
+    change from one block to the next.
     """
     states = sky.satellites.orbits(_instants(block))
     every = _orbits(*states, sky.satellites.mean_motions_rad_s())
@@ -217,7 +275,7 @@ def select_pairs(sky: Sky, policy: LinkPolicy, block: int) -> PairSelection:
 
 
 def _sparse(every: Orbits, policy: LinkPolicy) -> BoolArray:
-    """The satellites of which any two may be a lasting pair, however far apart."""
+    """Return a mask of the satellites that may pair with each other at any mean distance."""
     is_sparse = np.zeros(every.motion_rad_s.size, dtype=bool)
     is_sparse[_usable(every)] = policy.rules > 1
     if is_sparse.size > SPARSE_MAX:
@@ -228,9 +286,10 @@ def _sparse(every: Orbits, policy: LinkPolicy) -> BoolArray:
 def reselect_pairs(
     block: PairSelection, number: int, sky: Sky, policy: LinkPolicy, satellite: int
 ) -> PairSelection:
-    """The block as `select_pairs` has it after a satellite's elements have changed.
+    """Update a block's selection after one satellite's orbital elements have changed.
 
-    Only its own candidates are ranked again. The sky's satellites are propagated from elements.
+    The result equals that of `select_pairs`, but only this satellite's candidates are re-ranked.
+    `number` is the block's number, and `sky` holds the new elements and must use SGP4.
     """
     satellites = sky.satellites
     assert isinstance(satellites, Sgp4)
@@ -250,7 +309,7 @@ def reselect_pairs(
 def _ranked(
     every: Orbits, policy: LinkPolicy, i: IntArray, j: IntArray, mean_km: float = MEAN_RANGE_MAX_KM
 ) -> RankedPairs:
-    """Those of some pairs that last, best first."""
+    """Return the pairs among (i, j) that can hold a link throughout the block, best first."""
     criteria = _criteria(policy)._replace(mean_range_max_km=mean_km)
     return _best_first(rank_pairs(_only(every, 0), _only(every, slice(1, None)), criteria, i, j))
 
@@ -261,26 +320,27 @@ def _best_first(pairs: RankedPairs) -> RankedPairs:
 
 
 def _instants(block: int) -> IntArray:
-    """The middle of a block, then the reference instants of its phases."""
+    """Return a block's midpoint, followed by the `PHASES` reference times used for ranking."""
     middle = block * BLOCK_NS + BLOCK_NS // 2
     references = [(block + p) // PHASES * PHASES - p + PHASES // 2 for p in range(PHASES)]
     return np.array([middle, *(ref * BLOCK_NS for ref in references)], dtype=np.int64)
 
 
 def _usable(every: Orbits) -> IntArray:
-    """The satellites that have an orbit at all instants."""
-    return np.flatnonzero(np.isfinite(every.along[..., 0]).all(axis=0))  # all three, or none
+    """Return the indices of the satellites whose orbit is known at all instants of `every`."""
+    return np.flatnonzero(np.isfinite(every.along[..., 0]).all(axis=0))  # y and z are NaN if x is
 
 
 def _matched(
     every: Orbits, best: RankedPairs, terminals: int, shells: int = 0, *, has_sparse: bool = False
 ) -> PairSelection:
-    """Match the best candidates, then again with a terminal less for satellites that need a link
-    out of their component.
+    """Assign terminals to the ranked candidates, reserving some for links between components.
 
-    A batch of satellites on its way up drifts past all others: it would spend all its terminals on
-    itself. With one left each gets a passing link (`policies/nearest.py`). So does every so many-th
-    satellite of several shells: no lasting link connects two inclinations.
+    A newly launched batch that is still climbing drifts past all other satellites, so it would use
+    all its terminals on links within the batch. The matching is therefore repeated with one
+    terminal reserved on each satellite of a small component, and `policies/nearest.py` gives those
+    terminals short-lived links. If there are several shells, one in `LINKED_SHELLS` satellites also
+    reserves a terminal, because no long-lived link can join two inclinations.
     """
     n = every.motion_rad_s.size
     free = np.full(n, terminals, np.int8)
@@ -289,7 +349,8 @@ def _matched(
     sparing: BoolArray = np.bincount(component, minlength=n)[component] < SMALL_COMPONENT * n
     if shells > 1:
         sparing |= np.arange(n) % LINKED_SHELLS == 0
-    if has_sparse and (component != component[0]).any():  # of each component, for relays above
+    if has_sparse and (component != component[0]).any():
+        # Reserve terminals in every component, for links to relays in higher orbits.
         order = np.argsort(component, kind="stable")
         place = np.arange(n) - np.searchsorted(component[order], component[order])
         sparing[order] |= place % LINKED_SHELLS == 0
@@ -322,7 +383,10 @@ def _criteria(policy: LinkPolicy) -> PairCriteria:
 
 
 def _orbits(positions: FloatArray, velocities: FloatArray, motions: FloatArray) -> Orbits:
-    """Orbits from states (instants, n, 3); NaN for satellites that have none."""
+    """Convert positions and velocities, each (instants, satellites, 3), to `Orbits`.
+
+    Satellites without a position get NaN.
+    """
     radius = np.sqrt((positions**2).sum(axis=-1))
     out = positions / radius[..., None]
     along = velocities - out * (velocities * out).sum(axis=-1)[..., None]
@@ -331,23 +395,32 @@ def _orbits(positions: FloatArray, velocities: FloatArray, motions: FloatArray) 
 
 
 def _only(orbits: Orbits, instants: int | slice) -> Orbits:
+    """Select one instant, or a slice of instants, from orbits that have a leading time axis."""
     out, along, normal, radius, motions = orbits
     return Orbits(out[instants], along[instants], normal[instants], radius[instants], motions)
 
 
-# --- candidates ---
+# --- Candidate search ---
 #
-# The mean distance of two satellites around their orbits is that of their states, so near ones are
-# found by a product of matrices. In a dense sky each has thousands of them, and needs four. There
-# satellites fall into classes by a hash of their number, and each meets one class alone: the work
-# shrinks with the number of classes, and every node still selects alike.
+# The mean distance between two satellites over an orbit follows from the dot product of their 6-D
+# state vectors, so one matrix product finds all close pairs. In a dense constellation a satellite
+# has thousands of close neighbours but needs only four. Satellites are then hashed by index into
+# classes, and each is compared with just one class. This divides the work by the number of classes,
+# and all nodes still select the same pairs.
 
 
 def near_pairs(orbits: Orbits, usable: IntArray) -> tuple[IntArray, IntArray]:
-    """Pairs (i < j) of usable satellites that meet and whose mean range is at most 3,000 km.
+    """Return the candidate pairs (i, j) whose mean distance over an orbit is at most 3,000 km.
 
-    Nearly: the product is of single precision, and ranking checks again in double precision.
-    `orbits` are those of one instant, `usable` ascending indices into them. In order.
+    In a dense constellation, only pairs from matching hash classes are considered. The distance
+    test is approximate because it uses single precision; ranking repeats it in double precision.
+
+    Args:
+        orbits: The orbits of all satellites at one instant.
+        usable: The ascending indices of the satellites to consider.
+
+    Returns:
+        The arrays i and j, with i < j, sorted by (i, j).
     """
     state = _states(orbits, usable)
     cosine_min = _cosine_min(orbits, usable)
@@ -367,13 +440,13 @@ def near_pairs(orbits: Orbits, usable: IntArray) -> tuple[IntArray, IntArray]:
             b = columns[j]
             keys.append(np.minimum(a, b) * usable.size + np.maximum(a, b))
     pairs = np.concatenate(keys)
-    if classes > 1:  # one class is in order
+    if classes > 1:  # with a single class the pairs are already sorted
         pairs.sort()
     return usable[pairs // max(usable.size, 1)], usable[pairs % max(usable.size, 1)]
 
 
 def near_one(orbits: Orbits, usable: IntArray, satellite: int) -> tuple[IntArray, IntArray]:
-    """The pairs of one satellite in `near_pairs`."""
+    """Return the candidate pairs of `near_pairs` that include one satellite, as arrays (i, j)."""
     others = usable[usable != satellite]
     if others.size == usable.size:
         return others[:0], others[:0]
@@ -387,19 +460,24 @@ def near_one(orbits: Orbits, usable: IntArray, satellite: int) -> tuple[IntArray
 
 
 def _states(orbits: Orbits, usable: IntArray) -> FloatArray:
-    """Directions of position and motion as unit vectors in six dimensions, (n, 6)."""
+    """Combine each satellite's radial and along-track directions into a 6-D unit vector.
+
+    The dot product of two such vectors is the mean cosine of the angle between the satellites.
+    """
     return np.asarray(np.hstack([orbits.out[usable], orbits.along[usable]]) / np.sqrt(2))
 
 
 def _cosine_min(orbits: Orbits, usable: IntArray) -> float:
+    """Return the mean cosine between two satellites that corresponds to `MEAN_RANGE_MAX_KM`."""
     least = float(orbits.radius_km[usable].min()) if usable.size else EARTH_RADIUS_KM
     return float(1 - (MEAN_RANGE_MAX_KM / least) ** 2 / 2 - 1e-4)
 
 
 def _class_count(orbits: Orbits, usable: IntArray) -> int:
-    """The number of classes: a power of 2, by how many near satellites each has.
+    """Return the number of hash classes that leaves about `_NEAR_WANTED` candidates per satellite.
 
-    All nodes need the same, so it is computed in double precision, from a sample.
+    The result is a power of 2, estimated from a sample. All nodes must get the same number, so the
+    estimate uses double precision.
     """
     if usable.size <= _ONE_CLASS_MAX:
         return 1
@@ -415,7 +493,10 @@ def _class_of(satellites: IntArray, classes: int) -> IntArray:
 
 
 def _meeting(class_of: IntArray, classes: int) -> Iterator[tuple[IntArray, IntArray]]:
-    """The members of each two classes that meet, as places in `usable`; a class may meet itself."""
+    """Yield the members of each two hash classes that are compared, as indices into `class_of`.
+
+    Class c is compared with class `-c % classes`, which may be c itself.
+    """
     members = [np.flatnonzero(class_of == number) for number in range(classes)]
     for number, own in enumerate(members):
         partner = -number % classes

@@ -1,6 +1,8 @@
-"""Which satellites a station links with: all in view, or as many as it has antennas.
+"""Selection of the satellites that a ground station links to.
 
-With antennas it takes the highest satellites at each slot, or those that stay in view for longest.
+The policy `all` links a station to every satellite in view. The others give each antenna one
+satellite: `highest` takes the highest ones in each time slot, and `longest` takes those that stay
+in view longest.
 """
 
 from __future__ import annotations
@@ -18,28 +20,39 @@ from meshd.kernels.visibility import GROUND
 from protocols.types import MINUTE, SECOND, Instant
 
 SLOT_NS = 15 * SECOND
-"""Stations turn to other satellites on these ticks of UTC, as Starlink's do."""
+"""Interval, aligned to UTC, at which a ground station may switch satellites, as Starlink's do."""
 
 HOLD_NS = 30 * MINUTE
-"""Under `longest` a station starts afresh on these ticks, so that no node must know its past."""
+"""Interval, aligned to UTC, at which the `longest` policy reselects all of a station's satellites.
+
+The reset lets a node compute the selection without knowing the station's earlier history.
+"""
 
 
 def ground_site_pairs(satellites: IntArray, stations: IntArray) -> SitePairs:
-    """Satellites over stations, each with each, by satellite; both are sites."""
+    """Return every (satellite, station) pair, ordered by satellite. Both inputs are site
+    indices.
+    """
     a = np.repeat(satellites, stations.size)
     b = np.tile(stations, satellites.size)
     return SitePairs(a, b, np.full(a.size, GROUND, np.int8))
 
 
 def lead_ns(policy: LinkPolicy) -> int:
-    """How long before an instant a station may have selected its satellites, and for how long."""
+    """Return the longest time that a station's choice of satellites affects later choices or links.
+
+    A plan needs positions for this long before and after its window.
+    """
     return {"all": 0, "highest": SLOT_NS, "longest": HOLD_NS}[policy.ground]
 
 
 def antenna_contacts(
     geometry: VisibilityModel, policy: LinkPolicy, pairs: SitePairs, visible: Intervals
 ) -> Intervals:
-    """Of one station's passes, the parts for which it holds a link."""
+    """Return the parts of the passes in `visible` during which a station holds a link.
+
+    Unless the ground policy is `all`, `pairs` must all belong to the same station.
+    """
     if policy.ground == "all":
         return visible
     start = geometry.trajectory.start
@@ -65,10 +78,10 @@ def _highest(
     antennas: int,
     elevation: Callable[[np.ndarray, Instant], FloatArray],
 ) -> list[tuple[int, int, int]]:
-    """At each slot the highest satellites in view, as (pair, begin, finish)."""
+    """Select the highest visible satellites in each time slot, as rows (pair, begin, finish)."""
     held = []
     for at, rows in overlapping_rows(visible, slots, 1):
-        # To 1e-9 of the sine: the order must not depend on a last bit.
+        # Round the sine to 1e-9, so that floating-point noise cannot change the order.
         height = -np.round(elevation(rows, at) * 1e9)
         for row in rows[np.lexsort((visible.pair[rows], height))][:antennas].tolist():
             held.append((int(visible.pair[row]), at, at + SLOT_NS))
@@ -76,9 +89,13 @@ def _highest(
 
 
 def _longest(visible: Intervals, slots: range, antennas: int) -> list[tuple[int, int, int]]:
-    """Each antenna keeps its satellite until it sets, then turns to the one that stays longest.
+    """Keep each antenna on its satellite until it sets, then select the one visible longest.
 
-    Of those that outlast the period the first by number.
+    Satellites that stay visible until the next multiple of `HOLD_NS` tie, and the lowest index
+    wins.
+
+    Returns:
+        One row (pair, begin, finish) per busy antenna and time slot.
     """
     held = []
     current = list[int]()
@@ -86,7 +103,7 @@ def _longest(visible: Intervals, slots: range, antennas: int) -> list[tuple[int,
         if at % HOLD_NS == 0:
             current = []
         current = [row for row in current if visible.finish[row] > at]
-        # No longer than the period: plans whose windows end sooner must have the same links.
+        # Look no further than the next reset, so that plans that end earlier select the same links.
         until = np.minimum(visible.finish[rows], at - at % HOLD_NS + HOLD_NS)
         for row in rows[np.lexsort((visible.pair[rows], -until))].tolist():
             if len(current) == antennas:

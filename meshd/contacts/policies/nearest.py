@@ -1,6 +1,7 @@
-"""Laser pairs of near satellites, selected anew at each tick among those with free terminals.
+"""Selection of short-lived laser pairs among nearby satellites that have free terminals.
 
-`nearest` uses these alone; `fitted` gives them the terminals that lasting pairs leave free.
+The pairs are reselected at every tick of the link policy. The `nearest` policy uses only these
+pairs. The `fitted` policy uses them for the terminals that its long-lived pairs leave free.
 """
 
 from __future__ import annotations
@@ -22,21 +23,36 @@ from meshd.sky.propagate import EARTH_RADIUS_KM
 from protocols.types import MINUTE, Duration, Instant
 
 _FIRST_RULES_RANGE_KM = 4_500.0
+"""Maximum distance between candidate satellites under version 1 of the rules (release 0.1.0)."""
+
 _RANGE_WANTED_KM = 2_000.0
+"""Preferred length of a short-lived laser link under the `fitted` policy."""
+
 _RANGE_BIN_KM = 200.0
+"""Width of the bins in which a pair's deviation from `_RANGE_WANTED_KM` is ranked."""
+
 _SPEED_BIN_KM_S = 0.5
+"""Width of the bins in which the relative speed of a pair of satellites is ranked."""
+
 _NEIGHBOURS_MAX = 64
-"""How many of the nearest a satellite considers."""
+"""Number of nearest neighbours that each satellite considers as laser peers."""
 STAY_NS = 30 * MINUTE
+"""Period for which `fitted` first tries to pair free terminals, before it pairs them per tick."""
+
 _SAMPLES = 11
+"""Number of evenly spaced instants in a selection period at which visibility is checked."""
+
 _SAMPLES_MIN = 4
-"""Each span is sampled so often; a pair in view at fewer samples is not worth turning to."""
+"""Minimum number of consecutive samples, from the start of a tick, at which a pair must be in view.
+
+A shorter contact is not worth turning the terminals for.
+"""
 
 Span: TypeAlias = tuple[Instant, Instant]
 
 
 class NearestPairs:
-    """The pairs of each tick, beside those that another policy has selected for longer."""
+    """A selector of short-lived laser pairs for the terminals that long-lived pairs leave free."""
 
     def __init__(
         self,
@@ -45,7 +61,13 @@ class NearestPairs:
         known: NearestPairs | None = None,
         moved: int = -1,
     ) -> None:
-        """Spans in which the satellite that `moved` has no part are taken from `known`."""
+        """Create a selector, optionally reusing the results of an earlier one.
+
+        Args:
+            known: The selector from before one satellite's elements changed. Its results are reused
+                for the periods that the change cannot affect.
+            moved: The index of the satellite that changed, or -1 if none did.
+        """
         scene = geometry.scene
         self._satellites = scene.positions.shape[1] - scene.zeniths.shape[1]
         self._policy = policy
@@ -53,13 +75,15 @@ class NearestPairs:
         self._known = {} if known is None else known._by_span
         self._moved = moved
         self._by_span: dict[Span, tuple[IntArray, IntArray]] = {}
-        """The pairs selected before, and those selected beside them."""
+        """The pairs that were already taken in each period, and the pairs added to them."""
 
     def runs(self, start: Instant, end: Instant, lasting: Intervals) -> Intervals:
-        """When each pair is selected, for all ticks that reach into [start, end).
+        """Return when each short-lived pair is selected, in all ticks that overlap [start, end).
 
-        `pair` is a * n + b. Under `fitted` those that stay in view for a whole STAY_NS are selected
-        first, for all of it; terminals still free are paired tick by tick.
+        `lasting` holds the long-lived pairs, whose terminals are unavailable. Under `fitted`, pairs
+        that stay in view for a whole `STAY_NS` period are selected first, and the remaining
+        terminals are then paired tick by tick. A pair (a, b) has the key `a * n + b`, for n
+        satellites.
         """
         if self._policy.isl == "nearest":
             return self._select(start, end, self._policy.tick_ns, lasting)
@@ -70,7 +94,11 @@ class NearestPairs:
     def _select(
         self, start: Instant, end: Instant, span_ns: Duration, lasting: Intervals
     ) -> Intervals:
-        """The pairs of every span, beside lasting ones that are open at any time of it."""
+        """Select pairs for each period of length `span_ns` that overlaps [start, end).
+
+        A terminal is unavailable in a period if a pair in `lasting` uses it at any time in that
+        period.
+        """
         pieces = [NO_INTERVALS]
         n = self._satellites
         moved = self._moved
@@ -81,7 +109,7 @@ class NearestPairs:
             span = (begin, begin + span_ns)
             taken = lasting.pair[rows]
             before, pairs = self._known.get(span, (NO_INTERVALS.pair, NO_INTERVALS.pair))
-            # With no terminal free the satellite that moved has no part in this.
+            # The changed satellite cannot affect this period if it has no free terminal.
             same = np.count_nonzero(of_moved[rows]) >= self._policy.terminals
             if not (same and np.array_equal(before, taken)):
                 pairs = self._select_beside(taken, span)
@@ -90,10 +118,11 @@ class NearestPairs:
         return _joined(pieces)
 
     def _select_beside(self, taken: IntArray, span: Span) -> IntArray:
-        """The pairs of a span among satellites whose terminals the taken pairs leave free.
+        """Select pairs for one period, using the terminals that the `taken` pairs leave free.
 
-        Pairs that connect separate components come first, then those that stay in view longest.
-        Among equals, under `fitted`, the slowest relative motion, under `nearest` the nearest.
+        Pairs that join separate components come first, then those that stay in view longest. Ties
+        go to the slowest relative motion under `fitted`, and to the shortest distance under
+        `nearest`.
         """
         n = self._satellites
         begin = span[0]
@@ -117,8 +146,12 @@ class NearestPairs:
         return np.asarray(near[match(near // n, near % n, free) != 0])
 
     def _neighbours(self, free: IntArray, tick: Instant) -> IntArray:
-        """Each satellite with the nearest of the others, as a * n + b, ascending."""
-        from scipy.spatial import cKDTree  # 0.1 s that a daemon need not wait for
+        """Pair each satellite in `free` with its nearest neighbours in `free`, using a k-d tree.
+
+        Returns:
+            The candidate pairs (a, b) as ascending keys `a * n + b`, for n satellites.
+        """
+        from scipy.spatial import cKDTree  # imported late to save 0.1 s at daemon startup
 
         here = self._positions(tick)[free]
         placed = np.isfinite(here).all(axis=1)
@@ -138,7 +171,7 @@ class NearestPairs:
         return np.asarray(pairs[self._range_km(pairs, tick) > self._policy.isl_range_min_km])
 
     def _range_max_km(self, positions: FloatArray) -> float:
-        """The policy's limit, or the longest beam that clears the Earth."""
+        """Return the search radius: the policy's range limit or the longest unobstructed beam."""
         policy = self._policy
         if policy.rules == 1:
             return _FIRST_RULES_RANGE_KM
@@ -147,7 +180,9 @@ class NearestPairs:
         return min(2 * math.sqrt(max(square, 0.0)), policy.isl_range_max_km or math.inf) + 1.0
 
     def _samples_in_view(self, pairs: IntArray, span: Span) -> IntArray:
-        """At how many samples from the begin of a span each pair is in view without a break."""
+        """Count the consecutive samples, from the start of `span`, at which each pair is
+        in view.
+        """
         n = self._satellites
         length = span[1] - span[0]
         count = np.zeros(pairs.size, dtype=np.int64)
@@ -161,7 +196,10 @@ class NearestPairs:
         return count
 
     def _order(self, pairs: IntArray, score: IntArray, tick: Instant) -> IntArray:
-        """The rows of pairs, highest score first; equals end in a hash of the two satellites."""
+        """Return the indices that sort `pairs` by descending score.
+
+        Ties are broken by geometry, and finally by a hash of the two satellite indices.
+        """
         i = pairs // self._satellites
         j = pairs % self._satellites
         range_km = self._range_km(pairs, tick)

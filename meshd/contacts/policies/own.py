@@ -1,7 +1,8 @@
-"""Lasers that a function of the user chooses: `def links(sky, at) -> pairs`.
+"""Laser links selected by a user-defined function, `def links(sky, at) -> pairs`.
 
-The function is called at each multiple of the policy's step, and its pairs hold until the next.
-`SkyView` is what it sees. `own_runs` calls it, checks its answers, and joins them to intervals.
+The function is called at every multiple of the policy's step, and its pairs stay selected until the
+next call. Its `sky` argument is a `SkyView`. `own_runs` calls the function, validates the results
+and merges them into time intervals.
 """
 
 from __future__ import annotations
@@ -23,20 +24,29 @@ from meshd.sky.timescale import format_time
 from protocols.types import Instant
 
 PARAMETERS = ("sky", "at")
+"""The names of the parameters that a user-defined link function is called with."""
 
 
 class SkyView:
-    """The satellites of a sky, numbered from 0 as in `names`. Instants are nanoseconds."""
+    """The view of a constellation that a user-defined link function receives as `sky`.
+
+    Satellites are numbered from 0 in the order of `names`. Instants are in nanoseconds.
+    """
 
     def __init__(self, sky: Sky, policy: LinkPolicy) -> None:
         self._sky = sky
         self._policy = policy
         self.names = sky.names[: sky.n_satellites]
+        """The name of each satellite."""
         self.terminals = policy.terminals
+        """The number of laser terminals, and thus the maximum number of links, per satellite."""
 
     @cached_property
     def slots(self) -> dict[tuple[int, int, int], int]:
-        """The satellite at each (shell, plane, slot), all from 0. Empty for a real catalogue."""
+        """The satellite number at each (shell, plane, slot), all counted from 0.
+
+        The dict is empty for a real catalogue, which has no slots.
+        """
         places = (
             (number, plane, slot)
             for number, shell in enumerate(self._sky.shells)
@@ -47,27 +57,34 @@ class SkyView:
 
     @property
     def shells(self) -> tuple[Any, ...]:
-        """Each with `planes`, `slots`, `altitude_km` and `inclination_deg`."""
+        """The Walker shells, each with `planes`, `slots`, `altitude_km` and `inclination_deg`."""
         return self._sky.shells
 
     def positions(self, at: Instant) -> FloatArray:
-        """Inertial, km, (satellites, 3). NaN for one that cannot be placed."""
+        """Return the inertial positions of all satellites in km, of shape (satellites, 3).
+
+        A satellite whose orbit cannot be propagated to `at` has NaN coordinates.
+        """
         return self._sky.states(at)[0][: len(self.names)]
 
     def velocities(self, at: Instant) -> FloatArray:
-        """Inertial, km/s, (satellites, 3)."""
+        """Return the inertial velocities of all satellites in km/s, of shape (satellites, 3)."""
         return self._sky.states(at)[1][: len(self.names)]
 
     def latitudes(self, at: Instant) -> FloatArray:
-        """Geocentric, degrees."""
+        """Return the geocentric latitude of each satellite in degrees."""
         return latitudes_deg(self.positions(at))
 
     def in_sight(self, at: Instant, nearest: int = 12) -> list[tuple[int, int, float]]:
-        """(a, b, km) of each satellite and its nearest, a < b, the shortest first.
+        """Return the pairs of nearby satellites that can see each other, shortest first.
 
-        Without pairs that the Earth or the limits of range keep apart.
+        Each satellite is paired with its `nearest` closest neighbours. Pairs that the Earth blocks
+        or that violate the policy's range limits are then dropped.
+
+        Returns:
+            Tuples (a, b, distance in km), with a < b.
         """
-        from scipy.spatial import cKDTree  # 0.2 s
+        from scipy.spatial import cKDTree  # imported late because the import takes 0.2 s
 
         positions = self.positions(at)
         policy = self._policy
@@ -83,7 +100,7 @@ class SkyView:
         height = np.linalg.norm(positions[a] + along[:, None] * away, axis=1) - EARTH_RADIUS_KM
         fits = (a != b) & (height >= policy.grazing_altitude_km) & (km >= policy.isl_range_min_km)
         fits &= km <= (policy.isl_range_max_km or np.inf)
-        # By whole metres: shells have many equal distances, whose last bits differ by processor.
+        # Sort by whole metres: a shell has many equal distances, whose last bits vary between CPUs.
         rows = np.flatnonzero(fits)[np.argsort(np.round(km[fits], 3), kind="stable")]
         return list(
             zip(a[rows].tolist(), b[rows].tolist(), km[rows].round(3).tolist(), strict=True)
@@ -91,9 +108,13 @@ class SkyView:
 
 
 def own_runs(sky: Sky, policy: LinkPolicy, start: Instant, end: Instant) -> Intervals:
-    """The pairs that the function chooses over a span, as a * n + b, and from when to when.
+    """Call the user's link function at each step of [start, end), and return its pairs' intervals.
 
-    Raises InputError "bad-function".
+    A pair of satellites (a, b) has the key `a * n + b`, where n is the number of satellites.
+
+    Raises:
+        InputError: "bad-function" if the function raises an exception, returns invalid pairs or is
+            not deterministic.
     """
     assert policy.links is not None
     steps = range(start - start % policy.step_ns, end, policy.step_ns)
@@ -115,7 +136,10 @@ def own_runs(sky: Sky, policy: LinkPolicy, start: Instant, end: Instant) -> Inte
 
 
 class _Chooser:
-    """The function, freshly loaded. Its answers are sorted keys, each once."""
+    """A freshly loaded instance of the user's link function, whose results are validated.
+
+    Calling it returns the selected pairs (a, b) as sorted, unique keys `a * n + b`.
+    """
 
     def __init__(self, function: UserFunction, view: SkyView) -> None:
         self._function = function
@@ -129,7 +153,9 @@ class _Chooser:
             answer = self._call(view, at)
             pairs = list(answer) if isinstance(answer, Iterable) else None
         if pairs is None:
-            raise self._error(at, f"returned {answer!r:.60}, where pairs of satellites are due")
+            raise self._error(
+                at, f"returned {answer!r:.60}, where pairs of satellites are expected"
+            )
         table = self._table(pairs, at)
         keys = _keys(table[:, 0], table[:, 1], n)
         links = np.bincount(np.concatenate(_pairs_of(keys, n)), minlength=n)
@@ -140,12 +166,16 @@ class _Chooser:
         return keys
 
     def confirm(self, at: Instant, chosen: IntArray) -> None:
-        """Daemons start at different times, and must choose alike."""
+        """Raise InputError unless this instance also selects the pairs `chosen` at `at`.
+
+        Daemons start at different times and must still agree, so the function must be stateless.
+        """
         if not np.array_equal(self(at), chosen):
             rule = "it must depend on its arguments alone, not on chance, clocks or earlier calls"
             raise self._error(at, f"gave other pairs when it was asked again: {rule}")
 
     def _table(self, pairs: list[Any], at: Instant) -> IntArray:
+        """Validate the pairs that the function returned, and convert them to an (m, 2) array."""
         n = len(self._view.names)
         try:
             table = np.array(pairs or np.empty((0, 2), np.int64))
@@ -168,7 +198,7 @@ class _Chooser:
 
 
 def is_site(value: Any, count: int) -> bool:
-    """Whether a user's function has named one of so many sites."""
+    """Return whether a value from a user's function is an integer site index in `range(count)`."""
     return (
         isinstance(value, int | np.integer)
         and not isinstance(value, bool)

@@ -1,4 +1,4 @@
-"""Fixed laser pairs of Walker shells, the +Grid, and pairs that came with a sky."""
+"""Fixed laser pairs: the +Grid topology of Walker shells, and pairs loaded with a constellation."""
 
 from __future__ import annotations
 
@@ -14,22 +14,24 @@ from meshd.sky.walker import Shell
 
 
 class LaserPairs(NamedTuple):
-    """Pairs that may have a laser, as columns: sites a < b, and whether they cross planes."""
+    """Pairs of satellites that may have a laser link, as parallel arrays of indices with a < b."""
 
     a: IntArray
     b: IntArray
     cross: np.ndarray[tuple[int], np.dtype[np.bool_]]
+    """Whether each pair is treated as a link between different orbital planes."""
 
     def site_pairs(self) -> SitePairs:
-        """The pairs as the kernels take them."""
+        """Convert the pairs to the form that the visibility kernels take."""
         return SitePairs(self.a, self.b, np.where(self.cross, CROSS, IN_PLANE).astype(np.int8))
 
 
 def grid_pairs(shells: tuple[Shell, ...]) -> LaserPairs:
-    """The +Grid of every shell: a ring in each plane, and one link to each neighbouring plane.
+    """Return the +Grid pairs of all shells, sorted by (a, b) and without duplicates.
 
-    A star has no link between its last plane and its first: there the satellites fly in
-    opposite directions. Shells are not joined to each other. Sorted by (a, b), each pair once.
+    In +Grid, the satellites of each orbital plane form a ring, and each satellite has one link to
+    each adjacent plane. A Walker star has no links across the seam between its last and first
+    plane, where satellites fly in opposite directions. Shells are not linked to each other.
     """
     columns: list[tuple[IntArray, IntArray, bool]] = []
     base = 0
@@ -41,7 +43,7 @@ def grid_pairs(shells: tuple[Shell, ...]) -> LaserPairs:
         shift = slot_shift(shell)
         columns.append((site[:-1], np.roll(site[1:], -shift, axis=1), True))
         if shell.pattern == "delta" and planes > 2:
-            # Once around, the leads of planes over the next add up to F whole slots.
+            # Over a full circle, the phase offsets between planes add up to F (`phasing`) slots.
             columns.append((site[-1:], np.roll(site[:1], -(shift + shell.phasing), axis=1), True))
         base += planes * slots
     a = np.concatenate([np.minimum(p, q).ravel() for p, q, _ in columns])
@@ -54,17 +56,17 @@ def grid_pairs(shells: tuple[Shell, ...]) -> LaserPairs:
 
 
 def listed_pairs(pairs: tuple[tuple[int, int], ...]) -> LaserPairs:
-    """Pairs that came with a sky, in order, each once."""
+    """Return the pairs that were loaded with a constellation, sorted and without duplicates."""
     rows = np.array(sorted({(min(p), max(p)) for p in pairs}), dtype=np.int64).reshape(-1, 2)
-    a, b = np.ascontiguousarray(rows.T)  # kernels would be compiled anew for columns of rows
+    a, b = np.ascontiguousarray(rows.T)  # strided arrays would make Numba recompile kernels
     return LaserPairs(a, b, np.ones(len(rows), dtype=bool))
 
 
 def slot_shift(shell: Shell) -> int:
-    """How many slots ahead the partner in the next plane sits, for the shortest longest link.
+    """Return the slot offset from a satellite to its +Grid partner in the next orbital plane.
 
-    The longest distance over an orbit is compared for every shift; equal ones (to 1 km) go to
-    the shift nearest 0, then the lower.
+    The offset minimises the maximum link length over an orbit. Lengths are rounded to 1 km, and
+    ties go to the offset closest to 0, then to the lower one.
     """
     lead = np.radians(shell.phasing * 360.0 / shell.total)
     node = np.radians(shell.arc_deg / shell.planes)
