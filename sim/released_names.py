@@ -1,6 +1,7 @@
-"""Names of release 0.1.0 that Python experiments may use, put in place when a script is loaded.
+"""Compatibility aliases that keep Python experiments written for release 0.1.0 working.
 
-They are what the experiments bundled with it import, and what these read of a `World`.
+They cover the names that the experiments bundled with that release import, and the attributes that
+those experiments read from a `World`. The aliases are installed when a script is loaded.
 """
 
 from __future__ import annotations
@@ -43,7 +44,10 @@ NAMES = {
     "sim.swim": {"Swim": "sim.benchmarks.swim:SwimGroup"},
     "sim.tally": {"JobLog": "sim.outcomes.recorder:JobLog"},
 }
-"""By module and name of then: where it is now, as `module:name`, or `module:` for a module."""
+"""The current location of each importable name of release 0.1.0, keyed by old module and name.
+
+A location is `module:name`, or `module:` if the old name refers to a whole module.
+"""
 
 MEMBERS = {
     "sim.world:World": {
@@ -59,11 +63,11 @@ MEMBERS = {
     "meshd.jobs.shard_runner:HeldShard": {"stage": "state"},
     "meshd.routing.router:Router": {"delays_at": "peek_delays_from"},
 }
-"""By class: the name that a member had then, and the one that it has now."""
+"""The attributes renamed since release 0.1.0, as a mapping from old to new name for each class."""
 
 
 def install() -> None:
-    """Make all of them importable and readable. A second call changes nothing."""
+    """Install the aliases for old module, function and attribute names. The call is idempotent."""
     for name, members in NAMES.items():
         module = sys.modules.setdefault(name, ModuleType(name, "Names of release 0.1.0."))
         vars(module)["__getattr__"] = partial(_member, name, members)
@@ -73,7 +77,7 @@ def install() -> None:
 
 
 def _member(module: str, members: dict[str, str], name: str) -> Any:
-    """What a module of then gives for a name that it lacks now (PEP 562)."""
+    """Resolve an old name to its current object. This is a module-level `__getattr__` (PEP 562)."""
     if name not in members:
         raise AttributeError(f"module {module!r} has no attribute {name!r}")
     return _at(members[name])

@@ -1,4 +1,4 @@
-"""The folder of a run, a sweep or a study as pandas frames, and as figures for a paper.
+"""Access to the results of runs, sweeps and studies as pandas DataFrames and publication figures.
 
     from sim import results
 
@@ -6,7 +6,7 @@
     run.packets.latency_ms.describe()
     run.cdf("latency_ms").save("latency.pdf")
 
-It needs pandas, which is the extra `research`.
+This module needs pandas, which is installed with the optional extra `research`.
 """
 
 from __future__ import annotations
@@ -40,17 +40,27 @@ from sim.sweep.summary import read_sweep, require_runs
 __all__ = ["COLUMN_IN", "PAGE_IN", "PaperFigure", "Results", "load"]
 
 Frame: TypeAlias = Any
-"""pandas' DataFrame."""
+"""A pandas DataFrame, typed as `Any` because pandas is optional."""
 
 _RUN = ("run", "scenario", "driver", "seed")
+"""The columns that are added to every table to identify the run of each row."""
+
 _TEXTS = ("source", "destination", "target", "from", "to", "node", "holder", "subject", "terminal")
-"""Names stay texts, also where a station is called 7 or NA."""
+"""The columns that are always read as strings, so that a station may be called "7" or "NA"."""
 
 
 def load(*folders: str | Path) -> Results:
-    """The runs and studies in these folders and below them.
+    """Load all runs and studies in the given folders and their subfolders.
 
-    Raises InputError "no-run" or "bad-run", and "pandas-missing" without pandas.
+    Args:
+        folders: One or more output folders of runs, sweeps or studies. `~` is expanded.
+
+    Returns:
+        The combined results. Their tables are read on first use.
+
+    Raises:
+        InputError: "no-run" if no folder is given or a folder has no results; "bad-run" if a run is
+            damaged; "pandas-missing" if pandas is not installed.
     """
     _pandas()
     found = [path for folder in folders for path in _folders_in(Path(folder).expanduser())]
@@ -60,7 +70,7 @@ def load(*folders: str | Path) -> Results:
 
 
 def _folders_in(folder: Path) -> Iterator[Path]:
-    if (folder / PLAN).is_file():  # it may still hold the runs of an earlier sweep
+    if (folder / PLAN).is_file():  # skip any runs that an earlier sweep left here
         yield from require_runs(read_sweep(folder), folder).folders
         return
     files = sorted([*folder.rglob(RESULT_FILE), *folder.rglob(STUDY_FILE)])
@@ -74,21 +84,25 @@ def _pandas() -> Any:
         import pandas
     except ImportError:
         message = (
-            f"frames need pandas, the extra [research]: {sys.executable} -m pip install pandas"
+            "loading results needs pandas, from the extra [research]: "
+            f"{sys.executable} -m pip install pandas"
         )
         raise InputError("pandas-missing", message) from None
     return pandas
 
 
 class Results:
-    """Each table of the folders is an attribute: `packets`, `samples`, `jobs`, or a study's own.
+    """The tables of one or more runs or studies, as pandas DataFrames. `load` creates it.
 
-    Every row also has the columns that tell its run: `run`, which is the folder, `scenario`,
-    `driver`, `seed`, and one for each key that was changed with `--set`.
+    Each table is an attribute: `packets`, `samples`, `jobs`, or a table that a study has written.
+    Every row of a run has extra columns that identify the run: `run` (its folder), `scenario`,
+    `driver`, `seed`, and one column for each key that was changed with `--set`. The rows of a study
+    have `run` and `study` instead.
     """
 
     def __init__(self, folders: tuple[Path, ...]) -> None:
         self.folders = folders
+        """The folder of each loaded run or study."""
         self._frames: dict[str, Frame] = {}
 
     def __repr__(self) -> str:
@@ -107,11 +121,18 @@ class Results:
 
     @cached_property
     def tables(self) -> tuple[str, ...]:
+        """The sorted names of the tables that exist in at least one of the folders."""
         return tuple(sorted({file.stem for path in self.folders for file in path.glob("*.csv")}))
 
     @cached_property
     def runs(self) -> Frame:
-        """A row for each run, with whether it `met` what was expected, and all metrics."""
+        """A DataFrame with one row per run: its labels, its metrics, and the column `met`.
+
+        `met` is true if all expectations and claims of the run held.
+
+        Raises:
+            InputError: "bad-run" if a run is damaged.
+        """
         rows = [
             {**self._labels[path], **({"met": record.met, **record.metrics} if record else {})}
             for path, record in self._records.items()
@@ -119,7 +140,18 @@ class Results:
         return _pandas().DataFrame(rows)
 
     def table(self, name: str) -> Frame:
-        """One table of all folders. Raises NotFound "no-table"."""
+        """Return one table, concatenated over all folders that have it.
+
+        Args:
+            name: One of `tables`, such as "packets".
+
+        Returns:
+            A DataFrame with the columns that identify each row's run. It is cached, not copied.
+
+        Raises:
+            NotFound: "no-table" if no folder has this table.
+            InputError: "bad-run" if a file is damaged.
+        """
         if name not in self.tables:
             raise not_found("no-table", "table", name, ("runs", *self.tables))
         if name not in self._frames:
@@ -130,10 +162,19 @@ class Results:
         return self._frames[name]
 
     def cdf(self, column: str, *, by: str | None = None, after_s: float = 0.0) -> PaperFigure:
-        """The distribution of a column, or of a metric of `samples`, with its 95 % band.
+        """Plot the cumulative distribution of a column, with a 95 % confidence band for runs.
 
-        There is a curve for each value of `by`, else for each setting. Rows before `after_s` are
-        left out. Raises NotFound "no-figure".
+        Args:
+            column: A numeric column of any table, such as "latency_ms", or a metric in `samples`.
+            by: A column with one curve for each of its values. By default there is one curve for
+                each combination of the settings in which the runs differ.
+            after_s: Warm-up time in seconds. Rows from before this time are left out.
+
+        Returns:
+            A figure, whose `save` method writes PDF, SVG or PNG files.
+
+        Raises:
+            NotFound: "no-figure" if `column` or `by` is unknown, or there are no values to plot.
         """
         frame, values = self._rows_with(column)
         clock = next((name for name in ("sent_after_s", "after_s") if name in frame), None)
@@ -144,14 +185,25 @@ class Results:
         }
         if all(np.isnan(run).all() for runs in curves.values() for run in runs):
             raise NotFound("no-figure", f"{column} was never measured from {after_s:g} s on")
-        is_sample = any(self._records.values())  # a study has all its pairs, and no chance
+        is_sample = any(self._records.values())  # a study is exhaustive, not a random sample
         label = axis_label(column)
         return PaperFigure(lambda axes: draw_distributions(axes, curves, label, bands=is_sample))
 
     def sweep(self, metric: str, *, x: str | None = None) -> PaperFigure:
-        """The median of a metric over the seeds with its 95 % interval, against a changed key.
+        """Plot a metric's median over seeds, with its 95 % confidence interval, against a setting.
 
-        There is a line for each setting of the other keys. Raises NotFound "no-figure".
+        There is one line for each combination of the other settings in which the runs differ.
+
+        Args:
+            metric: A column of `runs`, such as "latency_ms_p50".
+            x: The key on the x axis, such as "link.loss". The default is the first setting in which
+                the runs differ.
+
+        Returns:
+            A figure, whose `save` method writes PDF, SVG or PNG files.
+
+        Raises:
+            NotFound: "no-figure" if `metric` or `x` is not a column of `runs`.
         """
         x = x or next(iter(self._settings), "scenario")
         for name in (metric, x):
@@ -170,7 +222,7 @@ class Results:
 
     @cached_property
     def _records(self) -> dict[Path, RunRecord | None]:
-        """None for a study."""
+        """The saved record of the run in each folder, or None if the folder holds a study."""
         return {p: None if (p / STUDY_FILE).is_file() else read_record(p) for p in self.folders}
 
     @cached_property
@@ -188,7 +240,7 @@ class Results:
 
     @cached_property
     def _settings(self) -> list[str]:
-        """The columns in which runs differ, but for their seeds."""
+        """The label columns, other than the seed, whose values differ between the runs."""
         labels = _pandas().DataFrame(list(self._labels.values()))
         if not all(self._records.values()):
             return ["run"] if len(labels) > 1 else []
@@ -205,7 +257,11 @@ class Results:
         return [(", ".join(map(_label, keys, values)), group) for values, group in groups]
 
     def _rows_with(self, column: str) -> tuple[Frame, str]:
-        """The first table with such numbers, packets first, and the column that has them."""
+        """Find a numeric column or a sampled metric in the tables, searching `packets` first.
+
+        Returns:
+            The rows that have it, and the name of the column that holds its values.
+        """
         known: list[str] = []
         for name in sorted(self.tables, key=lambda name: name != "packets"):
             frame = self.table(name)
@@ -219,7 +275,7 @@ class Results:
 
 
 def _read(file: Path) -> Frame:
-    """Without the apostrophes that keep a spreadsheet from taking names for formulas."""
+    """Read a CSV table, removing the apostrophes that were added to prevent formula injection."""
     options = {"dtype": dict.fromkeys(_TEXTS, str), "keep_default_na": False, "na_values": [""]}
     try:
         frame = _pandas().read_csv(file, low_memory=False, **options)

@@ -1,4 +1,4 @@
-"""`World`: a whole simulated mesh of real nodes, under one contact plan, one clock and one seed.
+"""`World`, a deterministic simulation of a mesh of real nodes with one contact plan and one clock.
 
     world = World(seed=1, start=0)
     world.add("a")
@@ -10,7 +10,8 @@
     world.run_for(SECOND)
     assert world.recorder.sent[packet].arrived_at
 
-`World` starts and kills nodes, and gives them what users would; `sim.engine.simulator` runs them.
+`World` starts and kills nodes, and passes them the requests that users would make. The event loop
+that runs the nodes is in `sim.engine.simulator`.
 """
 
 from __future__ import annotations
@@ -80,47 +81,53 @@ from sim.scenario.actions import Submit
 from sim.scenario.workload import job_files, modelled_job
 
 PACKET_LIFETIME_NS = 60 * SECOND
+"""Default time for which a packet sent with `World.send` may travel before it expires."""
+
 APPLICATION_IDS = "a"
-"""The letter in the ids of what applications send."""
+"""The character in a packet id that marks the packet as sent by an application."""
 
 
 @dataclass(frozen=True, slots=True)
 class WorldOptions:
-    """What a world is like beyond its plan."""
+    """Settings of a simulated `World`, other than its contact plan and seed."""
 
     loss: float = 0.0
     """Probability that a frame is lost on a link."""
     commit_ns: Duration = 0
-    """How long a node's commit takes."""
+    """Time that a node's database commit takes to reach the disk."""
     roster: Literal["neighbours", "all", "none"] = "neighbours"
-    """Which nodes a node knows when it starts: those that live where its contacts lead, by name
-    alone; or all of the mesh, by one signed roster that all nodes share, so that nothing of it is
-    gossiped.
+    """The other nodes that each node already knows when it starts.
+
+    With `neighbours`, a node knows only the identity of the nodes that it has contacts with. With
+    `all`, the nodes share one signed roster of the whole mesh, which needs no gossip.
     """
     heartbeat_ns: Duration = 0
-    """After how much silence nodes ask for a sign of life; 0: `sim.engine.links` computes what
-    would have come of it.
+    """Idle time after which a node sends a heartbeat on a link.
+
+    With 0, no heartbeats are sent, and `sim.engine.links` computes their effect instead.
     """
     keeps_released_blobs: bool = False
-    """Whether a node's store keeps what is released."""
+    """Whether a node's store keeps the blobs that the node no longer needs."""
     signatures: SignatureScheme = "modelled"
     operators: int = 0
-    """How many certify the nodes, in turn; none: an open mesh."""
+    """Number of operators that certify the nodes, round-robin; 0 for an open mesh."""
     upsets_per_h: float = 0.0
-    """Results that radiation changes in an hour of computing, in a quiet low orbit."""
+    """Rate at which radiation corrupts results, per hour of computing in a quiet low orbit."""
     predict_arrivals: bool = True
-    """Whether to ask the source's router, for every packet sent, when it will arrive."""
+    """Whether to record, for every packet, the arrival time that its source's router predicts."""
     check_invariants: bool = True
     trace_lines_max: int = 0
+    """Number of the most recent trace lines that are kept as readable text."""
     drops_lost_frames: bool = False
-    """Whether a lost frame leaves a gap; else its link sends it again, and later ones wait."""
+    """Whether lost frames stay lost. Otherwise the link retransmits them; later frames wait."""
 
 
 class World(Simulator):
-    """`add` and `start` nodes, then `run_for` a while.
+    """A simulated mesh: `add` nodes, `start` them, then advance time with `run_for`.
 
-    Everything follows from the seed, the plan and the calls made, whichever queue carries it (the
-    calendar unless given); `trace.hash` proves it.
+    A run is fully determined by the seed, the contact plan and the calls made, whichever event
+    queue implementation is used (a calendar queue by default). Equal runs have equal `trace.hash`
+    values.
     """
 
     recorder: OutcomeRecorder
@@ -175,7 +182,13 @@ class World(Simulator):
     def add(
         self, name: str, site: str = "", work: WorkPolicy | None = None, speed: float = 1.0
     ) -> Host:
-        """A host for one node; it does nothing before `start`. `site` is its place in the plan."""
+        """Add and return a host for one node. The node does not run until `start` is called.
+
+        Args:
+            site: Name of the node's satellite or station in the contact plan; "" for none.
+            work: The node's capacity for shards. The default is one slot.
+            speed: Speed at which the host runs shards; at 1 they take their estimated time.
+        """
         index = len(self.hosts)
         me = node_id(self.seed, name)
         scheme = self.options.signatures
@@ -198,23 +211,29 @@ class World(Simulator):
         return host
 
     def add_sites(self, satellite: WorkPolicy, ground: WorkPolicy) -> None:
-        """A host for every site of the plan, under the site's own name."""
+        """Add a host for every site of the contact plan, named after the site.
+
+        Args:
+            satellite: The work policy of every satellite.
+            ground: The work policy of every ground station.
+        """
         assert self.plan is not None
         for name, kind in zip(self.plan.names, self.plan.kinds, strict=True):
             self.add(name, name, satellite if kind == "satellite" else ground)
 
     def node(self, name: str) -> Node:
-        """The node of that name, which must be up, to look into."""
+        """Return the `Node` with this name, to inspect its state. The node must be running."""
         node = self.hosts[name].node
         assert node is not None, f"{name} is down"
         return node
 
     def start(self, *names: str) -> None:
+        """Schedule the named nodes, or all nodes if none is named, to start at the current time."""
         for name in names or tuple(self.hosts):
             self.schedule(self.now, self._start, (self.hosts[name],))
 
     def restart(self, name: str) -> None:
-        """A fresh node on the same rows and blobs."""
+        """Start a new incarnation of a node that is down, from the rows and blobs on its disk."""
         assert self.hosts[name].node is None, f"{name} is up"
         self.start(name)
 
@@ -227,7 +246,7 @@ class World(Simulator):
         rows = tuple(sorted(host.rows.items()))
         self.sometimes("a node started from the rows of a life before", bool(rows))
         for event in self._first_events(host, rows):
-            if host.node is node:  # a failed commit may have ended it
+            if host.node is node:  # a failed commit may have killed the node
                 self.deliver(host, event)
                 if isinstance(event, Started):
                     self.hold_until_first_commit(host)
@@ -245,7 +264,10 @@ class World(Simulator):
 
     @property
     def roster(self) -> Roster:
-        """Presence and idle load, as signed by the hosts that exist when it is first read."""
+        """The shared roster: the signed presence and idle load of every host.
+
+        The roster is built on first use, so it lacks hosts that are added later.
+        """
         if self._roster is None:
             hosts = self.hosts.values()
             records = [record for host in hosts for record in prelaunch_records(host, self.now)]
@@ -253,15 +275,18 @@ class World(Simulator):
         return self._roster
 
     def _planned_neighbours(self, host: Host, plan: ContactPlan) -> list[Host]:
-        """The hosts at the sites to which this one's contacts lead."""
+        """Return the hosts that have at least one contact with `host` in the plan."""
         contacts = plan.contacts_of(plan.index_of(host.config.site))
         sites = {plan.names[contact.peer] for contact in contacts}
         return [other for other in self.hosts.values() if other.config.site in sites]
 
     def kill(self, name: str, *, torn: bool = False) -> None:
-        """End a node, with all that was not durable; its neighbours notice a light time later.
+        """Crash a node, which loses all state that is not on disk. Do nothing if it is down.
 
-        `torn`: of the commits that were under way some, drawn, are on disk all the same.
+        Its neighbours notice one propagation delay later.
+
+        Args:
+            torn: Let a random number of the commits in progress reach the disk despite the crash.
         """
         host = self.hosts[name]
         if host.node is None:
@@ -284,33 +309,37 @@ class World(Simulator):
     # --- links ----------------------------------------------------------------------------------
 
     def connect(self, a: str, b: str, delay_ns: Duration = 5 * MILLISECOND) -> None:
-        """Lay a cable between two nodes, and have the first keep a standing link to the second."""
+        """Join two nodes with a cable of one-way delay `delay_ns`, and make `a` keep a
+        link to `b`.
+        """
         near = self.hosts[a]
         far = self.hosts[b]
         self.medium.add_cable(near.index, far.index, delay_ns)
         self.inject(near, StandingLinkRequested(far.id, far.address))
 
     def partition(self, names: Iterable[str], *, one_way: bool = False) -> None:
-        """Nothing passes between these nodes and the rest (from them alone if `one_way`), until
-        `heal`. No node is notified.
+        """Silently drop all frames between the named nodes and the other nodes, until `heal`.
+
+        Args:
+            one_way: Drop only the frames that the named nodes send.
         """
         ends = frozenset(self.hosts[name].index for name in names)
         self.medium.partitions.isolate_group(ends, one_way=one_way)
         self.links.reachability_changed()
 
     def cut_off(self, names: Iterable[str]) -> None:
-        """Nothing passes to or from each of these nodes (and no others) from now on."""
+        """Isolate each named node from all others, replacing the previous set of isolated nodes."""
         self.medium.partitions.isolate_each(frozenset(self.hosts[name].index for name in names))
         self.links.reachability_changed()
 
     def heal(self) -> None:
-        """Every partition and cut ends, and no node is cut off any more."""
+        """End every partition and cut, and reconnect all isolated nodes."""
         self.medium.partitions.clear()
 
-    # --- what users ask for ---------------------------------------------------------------------
+    # --- requests of users ----------------------------------------------------------------------
 
     def next_packet_id(self, name: str) -> PacketId:
-        """The next name for a payload that a node is given to send."""
+        """Allocate a new id for a packet or letter that the named node is to send."""
         return self._packet_ids[name].next(self.now)
 
     def send(
@@ -322,7 +351,13 @@ class World(Simulator):
         lifetime_ns: Duration = PACKET_LIFETIME_NS,
         durable: bool = False,
     ) -> PacketId:
-        """Give a payload to a node to carry; `recorder.sent` has what became of it."""
+        """Send a packet from one node to another, and return its key in `recorder.sent`.
+
+        Args:
+            port: The mesh port to which the payload is delivered at the destination.
+            lifetime_ns: Time after which the packet expires if it has not arrived.
+            durable: Make each relay write the packet to disk before it acknowledges it.
+        """
         host = self.hosts[source]
         to = self.hosts[destination]
         packet = self.next_packet_id(source)
@@ -346,11 +381,14 @@ class World(Simulator):
         self.deliver(host, offer)
 
     def ping(self, source: str, destination: str, payload: bytes = b"ping") -> PacketId:
-        """A packet that comes back; it counts as arrived when it has."""
+        """Send an echo request and return its packet id. It counts as arrived with the reply."""
         return self.send(source, destination, payload, "ping")
 
     def submit(self, name: str, spec: JobSpec, blobs: Iterable[bytes] = ()) -> JobId:
-        """Give a job to a node, its files first, as the daemon's API does."""
+        """Store `blobs` on the named node, submit a job there, and return the job's id.
+
+        The daemon's API performs the same steps in the same order.
+        """
         host = self.hosts[name]
         for data in blobs:
             self.inject(host, BlobStored(host.blobs.put(data), len(data)))
@@ -360,31 +398,50 @@ class World(Simulator):
         return job
 
     def serve(self, name: str, service: str, turn: JobSpec, program: bytes, *rhythm: int) -> None:
-        """Have a node keep a service, its program first; `rhythm`: ns from turn to turn, turns."""
+        """Store a service's program on the named node, and make that node manage the service.
+
+        Args:
+            service: Name of the service.
+            turn: The job spec that each turn of the service runs.
+            rhythm: The interval between turns in nanoseconds, then optionally the number of turns.
+        """
         host = self.hosts[name]
         self.inject(host, BlobStored(host.blobs.put(program), len(program)))
         self.inject(host, ServiceWanted(service, msgspec.msgpack.encode(turn), *rhythm))
 
     def job(self, job: JobId) -> JobView | None:
-        """The job as its leader sees it now, or else as one of its guardians does."""
+        """Return the job's state at its leader, or else at a replica; None if no node has it."""
         return job_view(self.hosts.values(), job)
 
     def at(self, instant: Instant, action: Callable[[], None]) -> None:
-        """Call a function at an instant."""
+        """Schedule a call of `action` at a simulated instant."""
         self.schedule(instant, action, ())
 
     # --- checks ---------------------------------------------------------------------------------
 
     def settle(self) -> None:
-        """Bring all nodes up to date, before a fault or a look into them. Here they always are."""
+        """Bring the state of all nodes up to date, before a fault is injected or state is read.
+
+        This does nothing here. It is a hook for subclasses that update nodes lazily.
+        """
 
     def check_liveness(self) -> None:
-        """Raises Violation unless the mesh has recovered: for a time after the last fault."""
+        """Check that the mesh has recovered; call this some time after the last fault has ended.
+
+        Nothing is checked if invariants are disabled.
+
+        Raises:
+            Violation: If a liveness property does not hold.
+        """
         if self.checker:
             self.checker.check_liveness(self, self.recorder)
 
     def count_packets(self) -> dict[str, int]:
-        """Packets sent, delivered, lost and held. Raises Violation when one has vanished."""
+        """Return the numbers of packets that are "sent", "delivered", "lost" and "held".
+
+        Raises:
+            Violation: If a packet is neither delivered, nor held, nor reported as lost.
+        """
         return count_packets(self.recorder, self.hosts.values())
 
 
@@ -396,7 +453,7 @@ def post_letter(
     stream: str = "",
     lifetime_ns: Duration = HOUR,
 ) -> PacketId:
-    """Give a node a letter; `world.recorder.letters` has what became of it."""
+    """Send a letter from one node to another, and return its key in `world.recorder.letters`."""
     host = world.hosts[source]
     to = world.hosts[destination]
     letter = world.next_packet_id(source)
@@ -406,7 +463,11 @@ def post_letter(
 
 
 def submit_job(world: World, asked: Submit, guardians: int = 0) -> JobId:
-    """Give a node a job of modelled shards; `world.recorder.jobs` has what became of it."""
+    """Submit the simulated job that a `Submit` describes; return its key in `world.recorder.jobs`.
+
+    Args:
+        guardians: Number of nodes that replicate the job's state; 0 for the default.
+    """
     inputs, model = job_files(world.seed, asked, len(world.recorder.jobs))
     sink = world.host(asked.sink).id
     spec = modelled_job(asked, sink, [cid_of(data) for data in inputs], cid_of(model))

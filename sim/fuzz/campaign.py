@@ -1,6 +1,6 @@
-"""Runs many seeds in several processes, each with its own PYTHONHASHSEED.
+"""Fuzzing campaigns, which run many seeds in several processes with different PYTHONHASHSEEDs.
 
-Two processes run every tenth seed, and their traces must be equal.
+To check determinism, every tenth seed runs in two processes, whose traces must be equal.
 """
 
 from __future__ import annotations
@@ -16,23 +16,23 @@ from dataclasses import dataclass, field
 from sim.fuzz.seed_run import SeedResult, run_seed
 
 SEEDS_PER_TASK = 10
-"""The next process repeats the last seed of each task."""
+"""Number of seeds sent to a worker process at a time. A second process repeats the last one."""
 
 
 @dataclass(slots=True)
 class CampaignResult:
-    """Totals of all seeds so far, and those that failed."""
+    """The running totals of a fuzzing campaign, and the results of the seeds that failed."""
 
     seeds: int = 0
     faults: Counter[str] = field(default_factory=Counter)
-    """How often each kind was drawn."""
+    """Number of times that each kind of fault was injected."""
     shapes: Counter[str] = field(default_factory=Counter)
     reached: Counter[str] = field(default_factory=Counter)
-    """The number of seeds that reached each state."""
+    """Number of seeds that reached each labelled state of interest."""
     checks: int = 0
     events: int = 0
     rerun: int = 0
-    """Seeds that two processes ran."""
+    """Number of seeds that were run in two processes to check determinism."""
     failed: list[SeedResult] = field(default_factory=list)
 
     def add(self, result: SeedResult) -> None:
@@ -47,19 +47,24 @@ class CampaignResult:
             self.failed.sort(key=lambda failure: failure.seed)
 
     def check_same_trace(self, first: SeedResult, second: SeedResult) -> None:
-        """Compare two runs of one seed."""
+        """Compare two runs of the same seed, and record a failure if their traces differ."""
         self.rerun += 1
         if first.trace_hash != second.trace_hash and not first.violated:
             hashes = f"{first.trace_hash[:12]} and {second.trace_hash[:12]}"
             first.violated = "one seed gives one trace"
-            first.details = f"{first.violated}, whatever PYTHONHASHSEED: {hashes}"
+            first.details = f"{first.violated}: two values of PYTHONHASHSEED gave {hashes}"
             self.failed.append(first)
 
 
 def run_campaign(
     seeds: Sequence[int], jobs: int, report: Callable[[CampaignResult], None]
 ) -> CampaignResult:
-    """Run every seed, and `report` the totals after each."""
+    """Run the random scenario of every seed, and return the totals.
+
+    Args:
+        jobs: Number of worker processes. With 1, seeds run in this process and none is repeated.
+        report: A progress callback, called with the totals after each run.
+    """
     campaign = CampaignResult()
     results: dict[int, SeedResult] = {}
     for result in _run_all(seeds, jobs):
@@ -94,7 +99,10 @@ def _run_all(seeds: Sequence[int], jobs: int) -> Iterator[SeedResult]:
 
 
 def _pool(number: int) -> ProcessPoolExecutor:
-    """A process with its own PYTHONHASHSEED, which an interpreter reads when it starts."""
+    """Start a pool of one worker process whose PYTHONHASHSEED is `number + 1`.
+
+    An interpreter reads the variable only at startup, so the worker is started immediately.
+    """
     before = os.environ.get("PYTHONHASHSEED")
     os.environ["PYTHONHASHSEED"] = str(number + 1)
     try:

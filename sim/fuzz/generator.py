@@ -1,6 +1,7 @@
-"""Draws a seed's scenario: topology, workload, and a random subset of all faults.
+"""Generation of a random scenario from a seed: topology, workload and a subset of all faults.
 
-New parts draw from random streams of their own, so that the other parts of a seed stay the same.
+A new part of the generator must use its own random stream, so that the other parts of each seed's
+scenario stay the same.
 """
 
 from __future__ import annotations
@@ -27,14 +28,20 @@ from sim.scenario.actions import Action, Serve, Slow, Submit
 from sim.scenario.schema import LetterFlow, LinkRules, Liveness, NodeRules, PacketFlow, Scenario
 
 FAULTS_BEGIN_S = 10
+"""Earliest time at which a generated fault begins, in seconds after the start."""
+
 FAULTS_END_S = 60
+"""Time at which all generated faults have ended, in seconds after the start."""
+
 RECOVERY_S = 120
-"""Faults begin and end between the first two; the mesh has the third to recover."""
+"""Time in seconds that the mesh has to recover after all faults have ended."""
 
 
 @dataclass(frozen=True, slots=True)
 class GeneratedScenario:
-    """A scenario and what it was drawn from."""
+    """A random scenario, with its seed, its topology's shape and the count of each kind
+    of fault.
+    """
 
     seed: int
     scenario: Scenario
@@ -43,7 +50,7 @@ class GeneratedScenario:
 
 
 def generate_scenario(seed: int) -> GeneratedScenario:
-    """The scenario of a seed."""
+    """Generate the random scenario of a seed. The same seed always gives the same scenario."""
     rng = random_stream(seed, "swarm")
     lasts_s = FAULTS_END_S + RECOVERY_S
     mesh = _mesh(seed, rng, lasts_s)
@@ -73,7 +80,7 @@ def generate_scenario(seed: int) -> GeneratedScenario:
             commit=f"{rng.choice((0, 0, 2, 10, 80))}ms",
             beats="frames",
             operators=operators,
-            slots=3 if operators > 1 else 1,  # each operator has a share of them
+            slots=3 if operators > 1 else 1,  # operators share a node's slots
             craft=craft,
         ),
         packets=_packets(rng, mesh),
@@ -95,7 +102,7 @@ def generate_scenario(seed: int) -> GeneratedScenario:
 
 
 def _mesh(seed: int, rng: Random, lasts_s: int) -> RandomTopology:
-    """One mesh in eight has a sky."""
+    """Generate a topology: part of a real constellation for one seed in eight, else a graph."""
     sky = random_stream(seed, "skies")
     if sky.random() < 1 / 8:
         return generate_sky_topology(sky, FAULTS_END_S, lasts_s)
@@ -103,7 +110,7 @@ def _mesh(seed: int, rng: Random, lasts_s: int) -> RandomTopology:
 
 
 def _faults(rng: Random, scope: FaultScope) -> tuple[Counter[str], list[Action]]:
-    """A random share of all kinds of faults; at least one."""
+    """Generate faults from a random, non-empty subset of all kinds; return counts and actions."""
     share = rng.choice((0.05, 0.1, 0.2, 0.4))
     kinds = [name for name in FAULTS if rng.random() < share] or [rng.choice(list(FAULTS))]
     faults: Counter[str] = Counter()
@@ -118,7 +125,7 @@ def _faults(rng: Random, scope: FaultScope) -> tuple[Counter[str], list[Action]]
 def _lies(
     rng: Random, scope: FaultScope, lies: dict[str, Fault], faults: Counter[str]
 ) -> list[Action]:
-    """Up to three of these lies, which are added to `faults`."""
+    """Generate the actions of up to three of the given Byzantine faults; count them in `faults`."""
     timeline: list[Action] = []
     for name in rng.sample(sorted(lies), rng.randint(0, min(3, len(lies)))):
         timeline += lies[name].draw(rng, scope)
@@ -127,7 +134,7 @@ def _lies(
 
 
 def _packets(rng: Random, mesh: RandomTopology) -> tuple[PacketFlow, ...]:
-    """One to three flows: slow or in a burst, packets or pings, small or large."""
+    """Generate one to three packet flows: steady or bursty, one-way or pings, small or large."""
     flows = []
     for _ in range(rng.randint(1, 3)):
         burst = rng.random() < 0.3
@@ -148,7 +155,7 @@ def _packets(rng: Random, mesh: RandomTopology) -> tuple[PacketFlow, ...]:
 
 
 def _letters(rng: Random, mesh: RandomTopology) -> tuple[LetterFlow, ...]:
-    """Up to two flows between a pair, most of them in a stream."""
+    """Generate up to two letter flows, each between one pair of nodes and usually ordered."""
     flows = []
     for _ in range(rng.choice((0, 1, 2))):
         a, b = rng.sample(mesh.members, 2)
@@ -183,7 +190,10 @@ def _jobs(rng: Random, mesh: RandomTopology) -> tuple[Submit, ...]:
 
 
 def _tiny_jobs(rng: Random, mesh: RandomTopology, faults: list[Action]) -> tuple[Submit, ...]:
-    """In one mesh of eight, a job whose bundles are under way when a fault begins."""
+    """Generate, for one seed in eight, a job of 300 tiny shards just before a fault begins.
+
+    The job's batches of shards are then in flight when the fault strikes.
+    """
     if rng.random() >= 1 / 8 or not faults:
         return ()
     at_s = parse_duration(rng.choice(faults).at) / SECOND - rng.uniform(0.1, 0.6)
@@ -193,7 +203,7 @@ def _tiny_jobs(rng: Random, mesh: RandomTopology, faults: list[Action]) -> tuple
 
 
 def _pipelines(rng: Random, mesh: RandomTopology) -> tuple[Submit, ...]:
-    """Jobs whose shards take the outputs of others."""
+    """Generate up to two multi-stage jobs, whose shards consume the outputs of other shards."""
     return tuple(
         Submit(
             source=rng.choice(mesh.members),
@@ -213,13 +223,13 @@ def _pipelines(rng: Random, mesh: RandomTopology) -> tuple[Submit, ...]:
 
 
 def _with_verification(rng: Random, jobs: tuple[Submit, ...]) -> tuple[Submit, ...]:
-    """The results of some jobs are verified."""
+    """Give each job a random policy for verifying its results, which may be "none"."""
     rules = ("none", "none", "dup", "vote:3", "spot:0.5")
     return tuple(replace(job, verify=rng.choice(rules)) for job in jobs)
 
 
 def _with_checkpoints(rng: Random, jobs: tuple[Submit, ...]) -> tuple[Submit, ...]:
-    """Some jobs whose results are not verified save checkpoints."""
+    """Give each job whose results are not verified a random checkpoint interval, or none."""
     intervals_s = [rng.choice((0.0, 0.5, 1.0, 3.0)) for _ in jobs]
     return tuple(
         replace(job, checkpoint_s=interval_s) if job.verify == "none" else job
@@ -228,7 +238,7 @@ def _with_checkpoints(rng: Random, jobs: tuple[Submit, ...]) -> tuple[Submit, ..
 
 
 def _services(rng: Random, mesh: RandomTopology) -> list[Action]:
-    """At most one service, which ends some time after the faults."""
+    """Generate a stateful service with a limited number of turns, for one seed in four."""
     return [
         Serve(
             source=rng.choice(mesh.members),
@@ -243,7 +253,7 @@ def _services(rng: Random, mesh: RandomTopology) -> list[Action]:
 
 
 def _overruns(rng: Random, scope: FaultScope) -> list[Action]:
-    """Shards run longer than planned on all nodes at once, which costs more power than expected."""
+    """Generate a fault that slows the shards on all nodes, so they use more energy than planned."""
     speed = round(rng.uniform(0.1, 0.4), 2)
     at = format_seconds(rng.uniform(scope.begin_s, scope.finish_s - 20))
     return [Slow(nodes=scope.names, lag="0ms", speed=speed, at=at, lasting="20s")]

@@ -1,4 +1,4 @@
-"""Runs a seed's scenario to its end, or to the first broken invariant."""
+"""Execution of one seed's random scenario, until it ends or an invariant is violated."""
 
 from __future__ import annotations
 
@@ -20,13 +20,15 @@ from sim.world import World
 
 @dataclass(slots=True)
 class SeedResult:
-    """The result of a seed. `violated` is the invariant that broke; "" if none did."""
+    """The result of running one seed: any violation, and statistics of the run's coverage."""
 
     seed: int
     violated: str = ""
+    """Name of the violated invariant, or the type and place of an exception; "" if it passed."""
     details: str = ""
     faults: dict[str, int] = field(default_factory=dict)
     reached: dict[str, int] = field(default_factory=dict)
+    """Number of times that the run reached each labelled state of interest."""
     checks: int = 0
     events: int = 0
     trace_hash: str = ""
@@ -34,7 +36,7 @@ class SeedResult:
 
 
 def run_seed(seed: int) -> SeedResult:
-    """Generate a seed's scenario and run it."""
+    """Generate the random scenario of a seed, run it, and return the result."""
     generated = generate_scenario(seed)
     result = run_scenario(generated.scenario, seed)
     result.faults = dict(generated.faults)
@@ -43,7 +45,11 @@ def run_seed(seed: int) -> SeedResult:
 
 
 def run_scenario(scenario: Scenario, seed: int, folder: Path = Path()) -> SeedResult:
-    """Run a scenario under the heap driver. A broken invariant or an error of a node ends it."""
+    """Run a scenario with the heap driver, and return any violation or exception in the result.
+
+    Raises:
+        MeshError: If the scenario cannot be run.
+    """
     result = SeedResult(seed)
     worlds: list[World] = []
     topology = build_topology(scenario, folder)
@@ -60,7 +66,7 @@ def run_scenario(scenario: Scenario, seed: int, folder: Path = Path()) -> SeedRe
         result.details = str(violation)
     except MeshError:
         raise
-    except Exception as error:  # noqa: BLE001 - whatever a node raises is a finding
+    except Exception as error:  # noqa: BLE001 - any exception in a node is a finding
         where = traceback.extract_tb(error.__traceback__)[-1]
         result.violated = f"{type(error).__name__} in {Path(where.filename).name}:{where.name}"
         result.details = f"{result.violated}, line {where.lineno}: {error}"

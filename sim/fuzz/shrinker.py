@@ -1,4 +1,4 @@
-"""Finds a smaller and shorter scenario that breaks the same invariant."""
+"""Test-case minimisation: finds a smaller, shorter scenario that violates the same invariant."""
 
 from __future__ import annotations
 
@@ -17,26 +17,33 @@ from sim.scenario.files import check_scenario
 from sim.scenario.schema import LetterFlow, PacketFlow, Scenario
 
 LISTS = ("timeline", "jobs", "packets", "letters")
+"""The list fields of a scenario from which the shrinker tries to remove items."""
+
 FLOWS = ("packets", "letters")
-"""Lists whose items have a count."""
+"""The list fields of a scenario whose items have a `count` that the shrinker tries to halve."""
 TRIES_MAX = 2_000
+"""Maximum number of candidate scenarios that one shrinking session runs."""
 
 F = TypeVar("F", PacketFlow, LetterFlow)
 
 
 @dataclass(slots=True)
 class Shrinker:
-    """Tries smaller scenarios, and keeps each that breaks the same invariant."""
+    """A greedy minimiser in the style of delta debugging, for a scenario that fails.
+
+    It tries smaller scenarios, and keeps each one that violates the same invariant.
+    """
 
     scenario: Scenario
     seed: int
     invariant: str
     folder: Path = Path()
     report_step: Callable[[str], object] = str
+    """A progress callback, called with a description of each successful reduction."""
     tries: int = 0
 
     def run(self) -> Scenario:
-        """Shrink until nothing more can be left out."""
+        """Shrink until nothing more can be removed or `TRIES_MAX` is reached; return the result."""
         before = -1
         while before != _size(self.scenario) and self.tries < TRIES_MAX:
             before = _size(self.scenario)
@@ -50,10 +57,10 @@ class Shrinker:
         return self.scenario
 
     def fails(self, scenario: Scenario) -> bool:
-        """Whether a scenario breaks the invariant. A scenario that cannot run does not.
+        """Run a candidate scenario, and return whether it violates the same invariant.
 
-        One that falls into more components than before does not count either: what can never
-        arrive breaks invariants of its own, and hides the one that is sought.
+        An invalid scenario does not count. Nor does one with more connected components than the
+        current scenario, because undeliverable traffic causes violations that hide the real one.
         """
         if count_components(scenario) > count_components(self.scenario):
             return False
@@ -72,7 +79,9 @@ class Shrinker:
         return True
 
     def _fewer(self, field: str) -> None:
-        """Leave out ranges of items: halves first, then quarters, down to single items."""
+        """Try to remove ranges of a list's items: all, then halves, and so on down to
+        single ones.
+        """
         size = len(getattr(self.scenario, field))
         while size:
             size = min(size, len(getattr(self.scenario, field)))
@@ -90,7 +99,10 @@ class Shrinker:
                 self._keep(without_member(self.scenario, name), f"without {name}")
 
     def _fewer_edges(self) -> None:
-        """Remove edges with all their contacts: a longer gap would be another fault."""
+        """Try to remove each edge with all its contacts.
+
+        Removing a single contact would lengthen a gap, and so add a new fault.
+        """
         for pair in _edges(self.scenario):
             left = {
                 field: tuple(
@@ -117,7 +129,7 @@ class Shrinker:
 
 
 def without_member(scenario: Scenario, name: str) -> Scenario:
-    """The scenario without a member, and without all that names it alone."""
+    """Return the scenario without a member, and without the links, work and faults that need it."""
     timeline = []
     for action in scenario.timeline:
         nodes = getattr(action, "nodes", None)
@@ -151,7 +163,7 @@ def _flows_without(flows: tuple[F, ...], name: str) -> tuple[F, ...]:
 
 
 def count_components(scenario: Scenario) -> int:
-    """The number of components that the members form over all cables and contacts."""
+    """Count the connected components that the members form through all cables and contacts."""
     part = {name: {name} for name in scenario.members}
     for a, b in _edges(scenario):
         if part[a] is not part[b]:
@@ -161,16 +173,16 @@ def count_components(scenario: Scenario) -> int:
 
 
 def _edges(scenario: Scenario) -> list[tuple[str, str]]:
-    """Every pair that a cable or contact joins, without duplicates."""
+    """Return each pair of members that a cable or a contact joins, without duplicates."""
     pairs = [cable.between for cable in scenario.cables]
     pairs += [window.between for window in scenario.contacts]
     return list({tuple(sorted(pair)): pair for pair in pairs}.values())
 
 
 def _shorter_ones(scenario: Scenario) -> Iterator[Scenario]:
-    """Scenarios that end soon after their last action, the shortest first.
+    """Yield variants of a scenario that end soon after its last action, the shortest first.
 
-    The time to recover stays: less of it would be another claim.
+    The recovery time `liveness.within` is kept, because a shorter one would test a stricter claim.
     """
     liveness = scenario.liveness
     last = max((parse_duration(a.at) for a in scenario.timeline), default=0)

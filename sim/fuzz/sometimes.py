@@ -1,4 +1,7 @@
-"""States that a campaign must reach at least once; otherwise it has not tested them."""
+"""Coverage goals of a fuzzing campaign, also known as "sometimes" assertions.
+
+A campaign that never reaches one of these states has not tested the code that handles it.
+"""
 
 from __future__ import annotations
 
@@ -60,12 +63,12 @@ SOMETIMES = (
     "events waited for a node that stood still",
     "a node's clock stood until the true time was there",
 )
-"""As invariants and faults count them (`InvariantChecker.saw`)."""
+"""Labels of the states that a campaign must reach, as counted in `InvariantChecker.reached`."""
 
 SEEDS_TO_REACH_ALL = 500
-"""In a campaign of so many seeds, a state that was never reached is a failure."""
+"""Number of seeds from which a campaign fails if it has not reached every state in `SOMETIMES`."""
 
 
 def never_reached(reached: dict[str, int]) -> tuple[str, ...]:
-    """The states that no seed has reached."""
+    """Return the labels in `SOMETIMES` that are missing from `reached` or have a count of zero."""
     return tuple(name for name in SOMETIMES if not reached.get(name))

@@ -1,7 +1,7 @@
-"""Random topologies for the swarm: lines, rings, stars and grids, or a few satellites and cities.
+"""Random topologies for fuzzing: lines, rings, stars and grids, or a few satellites and cities.
 
-`generate_topology` joins named nodes by cables and contacts with gaps. `generate_sky_topology`
-takes part of a real constellation, whose contacts and light times change all the time.
+`generate_topology` joins named nodes by cables and intermittent contacts. `generate_sky_topology`
+uses part of a real constellation, whose contacts and propagation delays change continuously.
 """
 
 from __future__ import annotations
@@ -21,37 +21,53 @@ from sim.scenario.schema import Cable, ContactWindow, Subset
 Edge: TypeAlias = tuple[int, int]
 
 SHAPES = ("grid", "line", "ring", "star")
+"""The graph shapes from which a topology without orbits is chosen."""
 
 PLANES = 6
+"""Number of Iridium's orbital planes. No laser crosses the seam between the last and the first."""
+
 SLOTS = 11
-"""Of iridium. No laser crosses the seam between its last plane and the first."""
+"""Number of satellites in each of Iridium's orbital planes."""
 
 DAY = parse_time("2026-01-01T00:00:00Z")
+"""Start of the day within which a random constellation topology begins."""
+
 ANTENNAS = 4
-"""Satellites that a city follows at once. Most satellites in view have no daemon here."""
+"""Number of satellites that a city tracks at a time.
+
+It needs several, because most of the satellites in view run no daemon in these topologies.
+"""
 
 CRAFT = "cubesat"
-"""Its battery lasts through a night of this constellation."""
+"""Power model for topologies in orbit, whose battery lasts through an eclipse in
+Iridium's orbit.
+"""
 
 SNAPSHOT_S = 5
-"""Interval at which a sky is checked for being connected."""
+"""Interval in seconds at which a random constellation topology is checked for connectivity."""
 
 
 @dataclass(frozen=True, slots=True)
 class RandomTopology:
-    """Nodes, the pairs that are ever joined, and the fields of a scenario that make them so."""
+    """A generated topology: its nodes, the pairs that ever link, and how a scenario
+    describes it.
+    """
 
     shape: str
     members: tuple[str, ...]
     edges: tuple[tuple[str, str], ...]
     fields: dict[str, Any]
+    """The keyword arguments for `Scenario` that produce this topology."""
     antennas: int | None = None
     craft: str = "bench"
-    """Power supply of satellites, in scenarios that model power."""
+    """The satellites' power model, if the generated scenario simulates power."""
 
 
 def generate_topology(rng: Random, lasts_s: int) -> RandomTopology:
-    """3 to 12 nodes. Every edge is a cable, or contacts with gaps that go on to the end."""
+    """Generate a random line, ring, star or grid of 3 to 12 nodes.
+
+    Each edge is either a cable, or a series of contacts that continues for `lasts_s` seconds.
+    """
     shape = rng.choice(SHAPES)
     count = rng.choice((3, 3, 4, 4, 5, 5, 6, 6, 7, 8, 9, 12))
     members = tuple(f"n{k}" for k in range(count))
@@ -85,7 +101,7 @@ def _edges(shape: str, count: int) -> list[Edge]:
 
 
 def _windows(rng: Random, ends: tuple[str, str], lasts_s: int) -> list[ContactWindow]:
-    """Contacts of a pair: some last from the start to the end, most have gaps."""
+    """Generate the contacts of one pair: usually intermittent ones, sometimes a permanent one."""
     if rng.random() < 0.3:
         return [ContactWindow(ends, "0s", f"{lasts_s}s")]
     windows = []
@@ -99,10 +115,10 @@ def _windows(rng: Random, ends: tuple[str, str], lasts_s: int) -> list[ContactWi
 
 
 def generate_sky_topology(rng: Random, connected_s: int, lasts_s: int) -> RandomTopology:
-    """2 to 8 neighbouring satellites of iridium, and one to three cities that see some of them.
+    """Choose 2 to 8 neighbouring Iridium satellites, and one to three cities that see them.
 
-    The plan also has the 58 or more satellites without a daemon. From `connected_s` on the mesh is
-    connected at all times.
+    The contact plan also contains the 58 or more satellites that run no daemon. The mesh is
+    connected from `connected_s` until `lasts_s` seconds after the start.
     """
     start = DAY + rng.randrange(24 * 60) * MINUTE
     sky = sky_from_preset("iridium", [find_city(name) for name, *_ in CITIES])
@@ -111,14 +127,14 @@ def generate_sky_topology(rng: Random, connected_s: int, lasts_s: int) -> Random
     graphs = [
         plan.snapshot(at) for at in range(start + connected_s * SECOND, end, SNAPSHOT_S * SECOND)
     ]
-    while True:  # a few draws are enough
+    while True:  # rejection sampling, which needs only a few attempts
         satellites = _neighbours(rng)
         seen = sorted({city for graph in graphs for city in _cities_in_view(graph, satellites)})
         cities = tuple(rng.sample(seen, min(len(seen), rng.randint(1, 3))))
         if cities and all(_is_connected(graph, satellites, cities) for graph in graphs):
             break
     members = (*satellites, *cities)
-    # A graph is undirected, and lists its edges in an order that depends on hashes.
+    # The graphs are undirected, and the order of an edge's ends depends on string hashes.
     pairs = {(min(ends), max(ends)) for graph in graphs for ends in graph.subgraph(members).edges}
     fields = {
         "constellation": "iridium",
@@ -130,7 +146,7 @@ def generate_sky_topology(rng: Random, connected_s: int, lasts_s: int) -> Random
 
 
 def _neighbours(rng: Random) -> tuple[str, ...]:
-    """Satellites in a row, of one plane or of two."""
+    """Choose two to four consecutive satellites in one orbital plane, or in two adjacent planes."""
     plane = rng.randrange(PLANES)
     slot = rng.randrange(SLOTS)
     length = rng.randint(2, 4)
@@ -142,7 +158,7 @@ def _neighbours(rng: Random) -> tuple[str, ...]:
 
 
 def _is_connected(graph: nx.Graph, satellites: tuple[str, ...], cities: tuple[str, ...]) -> bool:
-    """Whether paths join all nodes. A city relays nothing."""
+    """Return whether all satellites and cities are connected, given that cities do not relay."""
     seen = _cities_in_view(graph, satellites)
     return nx.is_connected(graph.subgraph(satellites)) and {*cities} <= {*seen}
 

@@ -1,7 +1,8 @@
-"""Invariants: what must hold after every event, judged by records kept apart from the nodes.
+"""Safety properties that the simulator checks after every event.
 
-A new feature adds its class to `INVARIANTS`. What must hold some time after the last fault is in
-liveness.py.
+Each invariant keeps its own records, independent of the nodes, and compares the nodes with them. A
+new feature adds its class to `INVARIANTS`. The liveness properties, which must hold some time after
+the last fault, are in liveness.py.
 """
 
 from __future__ import annotations
@@ -36,3 +37,4 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     EnergyConservation,
     ResourceBounds,
 )
+"""The invariant classes that `InvariantChecker` instantiates, in the order they are checked."""

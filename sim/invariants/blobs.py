@@ -1,4 +1,4 @@
-"""Fetches: who wants a blob goes on asking for it."""
+"""The invariant that a node retries a blob request that was lost."""
 
 from __future__ import annotations
 
@@ -12,10 +12,15 @@ from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, require
 
 SOON_NS = 30 * SECOND
+"""Maximum time between the reported loss of a request for a piece of a blob and its retry."""
 
 
 class FetchRetries(Invariant):
-    """An answer may take as long as the way is dark; to a question that is lost, none comes."""
+    """Checks that a blob request which is reported lost is retried within `SOON_NS`.
+
+    A fetch may normally wait as long as the path to the source is down. A lost request will never
+    be answered, so the fetch must not wait out that timeout.
+    """
 
     def after_event(
         self,

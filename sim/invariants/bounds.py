@@ -1,6 +1,6 @@
-"""Bounds: every queue, table and running sum of a node stays within its bound.
+"""The invariant that every queue, table and running total of a node stays within its limit.
 
-A feature adds the queues that it brings to the function of its machine here.
+A feature that adds a queue also adds it to the function for its state machine in this module.
 """
 
 from __future__ import annotations
@@ -40,14 +40,14 @@ from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, require
 
 Usage: TypeAlias = tuple[str, int, int]
-"""What is counted, how much of it there is, and its bound."""
+"""The use of one bounded resource: its label, its current amount and its limit."""
 
 SUM_CHECK_EVERY = 256
-"""Events of one node between two full audits of what it keeps running sums of."""
+"""Number of events that a node handles between two recomputations of its running totals."""
 
 
 class ResourceBounds(Invariant):
-    """Reads every account of the touched node; audits its sums now and then."""
+    """Checks the resource limits of the node that handled an event, and periodically its totals."""
 
     def after_event(
         self,
@@ -71,7 +71,7 @@ class ResourceBounds(Invariant):
 
 
 def check_running_sums(host: Host) -> None:
-    """Running sums agree with what they are sums of."""
+    """Check a node's running totals of held and in-flight bytes against its actual packets."""
     assert host.node is not None
     store = host.node.forwarder.tables().custody
     size = sum(len(custody.packet.payload) for custody in store.packets.values())
@@ -152,16 +152,20 @@ def _fetches(node: Node) -> tuple[Usage, ...]:
         ("fetches", len(fetches), FETCHES_MAX),
         ("pieces asked for", max(fetch.busy for fetch in fetches), WINDOW_MAX),
         ("pieces asked for beyond those that came", max(map(_ahead, fetches)), WINDOW_FIRST),
-        ("patience with a piece", max(map(_patience_ns, fetches)), 10 * MINUTE),
+        ("patience with a piece", max(map(_piece_timeout_ns, fetches)), 10 * MINUTE),
     )
 
 
 def _ahead(fetch: BlobFetch) -> int:
-    """The window opens by one with each piece that comes."""
+    """Return by how many pieces a fetch's outstanding requests exceed the pieces received.
+
+    The window grows by one for each piece received, so this must not exceed the initial window.
+    """
     return max(0, len(fetch.asked) - math.ceil(fetch.received_bytes / CHUNK_BYTES_MAX))
 
 
-def _patience_ns(fetch: BlobFetch) -> int:
+def _piece_timeout_ns(fetch: BlobFetch) -> int:
+    """Return the longest retry timeout among the outstanding requests of a fetch."""
     return max((piece.again_at - piece.asked_at for piece in fetch.asked.values()), default=0)
 
 
@@ -196,3 +200,4 @@ MACHINES: tuple[Callable[[Node], tuple[Usage, ...]], ...] = (
     _jobs,
     _services,
 )
+"""The functions that report a node's bounded resources, one for each of its subsystems."""

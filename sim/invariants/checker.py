@@ -1,4 +1,8 @@
-"""`InvariantChecker`: shows every event and effect to all invariants, and checks a few itself."""
+"""`InvariantChecker`, which passes every event and effect of a simulation to all invariants.
+
+The checker also verifies the simulator's own rules, such as monotonic time and link rates, and that
+every failure carries an error code.
+"""
 
 from __future__ import annotations
 
@@ -40,37 +44,47 @@ from sim.invariants.packets import CustodyConservation, message_tag
 from sim.outcomes.recorder import OutcomeRecorder
 
 REFUSALS = ("refused", "replaced", "failed", "cancelled", "starved")
+"""The kinds of job report that describe a failure, and so must carry an error code."""
+
 FINAL_STATUSES = {
     status.value for status in JobStatus if status not in (JobStatus.RUNNING, JobStatus.UNKNOWN)
 }
-"""Without "unknown", which a guardian that was cut off may report while others know more."""
+"""The job statuses that end a job, which may be reported only once for each job.
+
+"unknown" is not final: a partitioned replica may report it while other nodes know the outcome.
+"""
 FORGERY_CODES = ("bad-signature", "record-from-future")
+"""The codes with which a node reports that it has rejected a forged or future-dated record."""
+
 DECODED_TAGS = {b"\xa6packet", b"\xa7records", b"\xa5hello"}
-"""Messages that invariants read."""
+"""The msgpack-encoded tags of the received messages that are decoded for the invariants."""
 
 
 class InvariantChecker:
-    """An `Observer` of a simulator that raises `Violation` when an invariant is broken."""
+    """A simulator `Observer` that raises `Violation` as soon as an invariant does not hold."""
 
     def __init__(self, verifier: Verifier) -> None:
         self._lives: dict[int, int] = {}
         self._up: set[tuple[int, LinkId]] = set()
         self._ever: set[tuple[int, LinkId]] = set()
-        self._told: dict[tuple[JobId, int], str] = {}
+        self._delivered: dict[tuple[JobId, int], str] = {}
         self._ended: dict[JobId, str] = {}
         self._free_at: dict[tuple[LinkId, int], Instant] = {}
         self._message: LinkMessage | None = None
         self._now: Instant = 0
         self.reached: Counter[str] = Counter()
-        """Interesting states, and how often they were reached."""
+        """Coverage counters: the number of times that each labelled state of interest was
+        reached.
+        """
         self._invariants: list[Invariant] = [
             invariant(self.reached, verifier) for invariant in INVARIANTS
         ]
         self.checks = 0
 
-    # --- what reaches a node --------------------------------------------------------------------
+    # --- events ---------------------------------------------------------------------------------
 
     def before_event(self, host: Host, event: Event, now: Instant) -> None:
+        """Check that the simulator may deliver this event: time, node and link must be valid."""
         require(now >= self._now, "time never goes back", now, self._now)
         self._now = now
         self._message = None
@@ -106,14 +120,18 @@ class InvariantChecker:
                 require(code != "", "every refusal has a code", event)
 
     def after_event(self, host: Host, event: Event, effects: Sequence[Effect]) -> None:
-        """Every invariant looks at what the event did to the node."""
+        """Let every invariant inspect a node that has handled an event, and the effects
+        returned.
+        """
         local_time = self._now if host.clock is None else host.clock.last_reading
         for invariant in self._invariants:
             invariant.after_event(host, event, self._message, effects, local_time)
         self.checks += len(self._invariants) + 1
 
     def on_frame_sent(self, link: Link, side: int, size: int, ride: Transmission) -> None:
-        """Frames of one way leave one behind the other, at the rate of the link."""
+        """Check that the frames in one direction of a link leave in sequence, within its
+        bit rate.
+        """
         key = (link.id, side)
         free = ride.depart >= self._free_at.get(key, 0)
         require(free, "a link carries no more than its rate", link.id, ride)
@@ -122,30 +140,33 @@ class InvariantChecker:
         self.checks += 1
 
     def on_frame_arrived(self, path: LinkChannel, ride: Transmission) -> None:
-        """A frame has arrived: not before light could, and it left while the contact stood."""
+        """Check that a frame departed during its contact, and did not travel faster than light."""
         due = ride.depart + path.light_time(ride.depart)
         require(ride.arrive >= due, "nothing is faster than light", ride, due)
         require(path.open_at(ride.depart), "nothing departs after the contact", ride, path.finish)
 
     def on_killed(self, host: Host) -> None:
+        """Forget the links of a node that has crashed, and notify all invariants of the crash."""
         del self._lives[host.index]
         self._up = {key for key in self._up if key[0] != host.index}
         for invariant in self._invariants:
             invariant.on_killed(host)
 
     def on_packet_swallowed(self, packet: PacketId) -> None:
+        """Record that a black-hole node dropped a packet, so that its loss is not a violation."""
         for invariant in self._invariants:
             if isinstance(invariant, CustodyConservation):
                 invariant.on_packet_swallowed(packet)
 
     def check_liveness(self, simulator: Simulator, recorder: OutcomeRecorder) -> None:
-        """Raises Violation unless all is well."""
+        """Check that the mesh has recovered from all faults, and raise `Violation` otherwise."""
         check_liveness(simulator, recorder)
         self.checks += 1
 
-    # --- what a node asks for -------------------------------------------------------------------
+    # --- effects --------------------------------------------------------------------------------
 
     def on_effect(self, host: Host, effect: Effect) -> None:
+        """Check an effect as the simulator executes it, and pass it to all invariants."""
         for invariant in self._invariants:
             invariant.on_effect(host, effect)
         self.checks += len(self._invariants)
@@ -166,19 +187,21 @@ class InvariantChecker:
             require(report.code != "", "every refusal has a code", report)
         if report.what == "refused":
             return
-        if report.what == "redirected":  # what its lost sink had is delivered to another
-            self._told = {key: what for key, what in self._told.items() if key[0] != report.job}
+        if report.what == "redirected":  # the sink was lost, so its results are delivered again
+            self._delivered = {
+                key: what for key, what in self._delivered.items() if key[0] != report.job
+            }
         if report.what == "delivered" and report.shard is not None:
             key = (report.job, report.shard)
-            require(key not in self._told, "a shard is delivered once", report)
-            self._told[key] = report.what
+            require(key not in self._delivered, "a shard is delivered once", report)
+            self._delivered[key] = report.what
         if report.what in FINAL_STATUSES:
             require(report.job not in self._ended, "a job ends once", report)
             self._ended[report.job] = report.what
 
 
 def _decoded(frame: bytes) -> LinkMessage | None:
-    """The message of a frame, if invariants read it."""
+    """Decode a frame's message; return None if it is malformed or no invariant needs its type."""
     if message_tag(frame) not in DECODED_TAGS:
         return None
     try:

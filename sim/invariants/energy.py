@@ -1,4 +1,6 @@
-"""Energy: what flows in flows out or is stored, and no work takes a battery below its floor."""
+"""Invariants of the power model: energy is conserved, and work neither drains a battery below its
+floor nor overheats a node.
+"""
 
 from __future__ import annotations
 
@@ -16,27 +18,33 @@ from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, require
 
 LATE_NS = 10 * MILLISECOND
-"""A node that was woken later than this cannot have ended a run in time."""
+"""Timer lateness beyond which a node is not expected to have stopped its shards in time."""
 
 
 @dataclass(slots=True)
 class BatteryModel:
-    """The true one, which outlives the node."""
+    """The checker's reference model of a node's battery, which persists across node crashes."""
 
     at: Instant
     charge_j: float
     runs: dict[str, float] = field(default_factory=dict)
-    """Watts of what is at work."""
+    """Power consumption of each running shard in watts, keyed by run id."""
     overdue_j: float = 0.0
-    """What has flown since the node should have been woken; until the battery is full again."""
+    """Energy used while the node's timer was overdue, by which the charge may undercut the floor.
+
+    The allowance is reset when the battery is full again.
+    """
     excused: bool = False
-    """Its clock or its rows were wrong; as long."""
+    """Whether a clock or rollback fault suspends the floor check until the battery is full."""
     heat_k: float = 0.0
-    """What the node was heated to meanwhile: from there it only cools, full or not."""
+    """Temperature in kelvins that the node reached during a fault, tolerated as an upper limit.
+
+    The limit only falls as the node cools. A full battery does not reset it.
+    """
 
 
 class EnergyConservation(Invariant):
-    """Drains a battery of its own by the shards that are at work, and compares."""
+    """Checks each node's energy accounting against an independent model of its battery."""
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
@@ -64,8 +72,8 @@ class EnergyConservation(Invariant):
         if host.deadline is not None and local_time > host.deadline + LATE_NS:
             load_w = craft.bus_w + sum(battery.runs.values())
             battery.overdue_j += load_w / craft.efficiency * (local_time - host.deadline) / SECOND
-        battery.excused |= "custody" in host.waived  # its rows are of another day
-        battery.excused |= host.clock is not None  # a step of it is time in which nothing was done
+        battery.excused |= "custody" in host.waived  # the database was rolled back
+        battery.excused |= host.clock is not None  # a clock step is time that never elapsed
         slack = 1e-6 * craft.battery_j
         if not battery.excused:
             least_j = craft.floor_j - slack - battery.overdue_j
@@ -86,7 +94,7 @@ class EnergyConservation(Invariant):
     def _compare(
         self, host: Host, supply: SolarSupply, battery: BatteryModel, slack: float
     ) -> None:
-        """What the node believes of itself."""
+        """Check the node's own power state: its temperature, its energy balance and its charge."""
         state = supply.state
         if state is None:
             return
@@ -105,13 +113,15 @@ class EnergyConservation(Invariant):
             require(honest, "no node believes in more than it has", host.name, state, battery)
 
     def on_killed(self, host: Host) -> None:
-        """Its shards have died with it; the battery goes on."""
+        """Remove the load of a crashed node's shards, but keep the charge of its battery."""
         if host.index in self._batteries:
             self._batteries[host.index].runs.clear()
 
 
 def _drain(battery: BatteryModel, craft: Spacecraft, supply: SolarSupply, now: Instant) -> None:
-    """From change to change of the light, as the loads are."""
+    """Advance the reference battery to `now` under its current load, in steps of constant
+    sunlight.
+    """
     light = supply.light()
     load_w = craft.bus_w + sum(battery.runs.values())
     while battery.at < now:

@@ -1,4 +1,4 @@
-"""`Invariant`: a promise, checked by what reaches a node, its effects, and its state after them."""
+"""The base class of invariants, and the `Violation` that is raised when one does not hold."""
 
 from __future__ import annotations
 
@@ -13,27 +13,31 @@ from sim.engine.host import Host
 
 
 class Violation(AssertionError):
-    """An invariant does not hold: a bug, in a node or in the simulator."""
+    """A failed invariant, which indicates a bug in a node or in the simulator."""
 
     @property
     def invariant(self) -> str:
-        """The name of the invariant, without the details."""
+        """The name of the violated invariant, which is the message without its details."""
         return str(self).partition(":")[0]
 
 
 def require(holds: bool, invariant: str, *about: object) -> None:
+    """Raise `Violation` unless `holds`, with the invariant's name and the `about` values as
+    details.
+    """
     if not holds:
         raise Violation(f"{invariant}: {', '.join(map(str, about))}" if about else invariant)
 
 
 class Invariant:
-    """Looks only at the node that handles an event. `reached` counts interesting states.
+    """Base class of a safety property that is checked on a node's events, effects and state.
 
-    `local_time` is that of the node's own clock, `message` that of a frame that arrived.
+    A check inspects only the node that handles the event. Subclasses override the hooks they need.
     """
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         self.reached = reached
+        """Shared coverage counters of the labelled states of interest that the run has reached."""
         self.verifier = verifier
 
     def after_event(
@@ -44,10 +48,16 @@ class Invariant:
         effects: Sequence[Effect],
         local_time: Instant,
     ) -> None:
-        """A node has handled an event and returned these effects."""
+        """Check a node after it has handled an event and returned `effects`.
+
+        Args:
+            message: The decoded message if the event is a received packet, batch of gossip records
+                or hello; otherwise None.
+            local_time: The time on the node's own clock, which may be skewed.
+        """
 
     def on_effect(self, host: Host, effect: Effect) -> None:
-        """An effect is executed: all rows before it are on disk."""
+        """Check an effect as it is executed, when all rows written before it are on disk."""
 
     def on_killed(self, host: Host) -> None:
-        """A node is gone, with all that was in memory."""
+        """Update the invariant's records after a node has crashed and lost its in-memory state."""

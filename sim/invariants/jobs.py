@@ -1,4 +1,6 @@
-"""Jobs: durable reports, safe leases, and shards with the right inputs and checkpoints."""
+"""Invariants of jobs: reports are durable, leases are safe, and shards get the right inputs and
+checkpoints.
+"""
 
 from __future__ import annotations
 
@@ -36,9 +38,12 @@ from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, require
 
 ORDER = (Phase.WAITING, Phase.OFFERED, Phase.HELD, Phase.FINISHED, Phase.DELIVERED)
-"""Within one epoch a shard only moves forward, or back to where it waits for the next."""
+"""The phases of a shard, in order. Within one lease epoch it only advances, or returns to
+waiting.
+"""
 
 RANK = {phase: rank for rank, phase in enumerate(ORDER)}
+"""The position of each shard phase in `ORDER`."""
 
 REPORTED_STATES = {
     "replaced": "a lease was replaced",
@@ -50,15 +55,16 @@ REPORTED_STATES = {
     "redirected": "the sink of a job was lost for good",
     "adopted": "a shard went on when its leader was lost or down",
 }
+"""The coverage label that is counted for each kind of job report."""
 
 
 class JobDurability(Invariant):
-    """What a node reports of a job is on its disk at that moment."""
+    """Checks that everything a node reports about a job is already on that node's disk."""
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._offered_at: dict[tuple[int, JobId, int], tuple[int, int]] = {}
-        """By shard, the epoch on disk at the last offer, and the number of offers."""
+        """The epoch on disk at the last offer and the number of offers, per (host, job, shard)."""
 
     def on_effect(self, host: Host, effect: Effect) -> None:
         if isinstance(effect, ReportJob):
@@ -86,7 +92,7 @@ class JobDurability(Invariant):
                 self._offered(host, job, shard)
             case "stored":
                 if host.node is None or shard not in host.node.scheduler.sink.view().get(job, {}):
-                    return  # forgotten since, maybe in the same commit
+                    return  # the result was deleted since, possibly in the same commit
                 kept_result = host.rows.get(f"{RESULT_ROW}{job}/{shard}")
                 require(kept_result is not None, "a stored result is on disk", job, shard)
                 assert kept_result is not None
@@ -94,9 +100,10 @@ class JobDurability(Invariant):
                 require(whole, "a stored result is whole", job, shard)
 
     def _offered(self, host: Host, job: JobId, shard: int) -> None:
-        """No epoch is offered twice, nor before it is on disk.
+        """Check that a lease epoch is offered only once, and only after it is on disk.
 
-        Several offers of one event are all told behind the row of the last: each counts for one.
+        If one event makes several offers for a shard, all are reported after the last one's row is
+        written. The check therefore counts offers, and requires an epoch at least that high.
         """
         epoch = self._shard(host, job, shard).epoch
         key = (host.index, job, shard)
@@ -113,16 +120,16 @@ class JobDurability(Invariant):
 
 
 class LeaseSafety(Invariant):
-    """Jobs and shards move along legal edges only, and an epoch of a lease has one holder."""
+    """Checks that jobs and shards make only legal transitions, with one holder per lease epoch."""
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._shards: dict[tuple[int, JobId], list[ShardRow]] = {}
         self._status: dict[tuple[int, JobId], JobStatus] = {}
         self._sinks: dict[tuple[int, JobId], int] = {}
-        """How many sinks of a job were lost for good."""
+        """Number of sinks that a job has permanently lost, per (host, job)."""
         self._taken: set[tuple[NodeId, Lease]] = set()
-        """Every lease that a holder has taken on."""
+        """Every lease that any node has ever accepted, as (holder, lease)."""
 
     def after_event(
         self,
@@ -139,7 +146,7 @@ class LeaseSafety(Invariant):
             self._taken.add((host.id, lease))
         jobs = view.jobs
         for key in [key for key in self._shards if key[0] == host.index and key[1] not in jobs]:
-            del self._shards[key], self._status[key], self._sinks[key]  # another leads it now
+            del self._shards[key], self._status[key], self._sinks[key]  # the job has a new leader
         for name, job in jobs.items():
             key = (host.index, name)
             before = self._shards.get(key)
@@ -147,7 +154,7 @@ class LeaseSafety(Invariant):
                 continue
             known = before or []
             lost = len(job.row.sinks)
-            if lost > self._sinks.setdefault(key, lost):  # what they had is made once more
+            if lost > self._sinks.setdefault(key, lost):  # a lost sink's results are recomputed
                 over = Phase.DELIVERED
                 known = [ShardRow(epoch=r.epoch) if r.phase is over else r for r in known]
             self._sinks[key] = lost
@@ -162,7 +169,7 @@ class LeaseSafety(Invariant):
             self._status[key] = job.row.status
 
     def _held(self, name: JobId, index: int, row: ShardRow) -> None:
-        """Whoever is said to hold an epoch has taken on that very epoch."""
+        """Check that the node recorded as a shard's holder has accepted a lease of that epoch."""
         if row.holder is None or row.phase not in (Phase.HELD, Phase.FINISHED):
             return
         taken = (row.holder, (name, index, row.epoch)) in self._taken
@@ -183,7 +190,7 @@ class LeaseSafety(Invariant):
                 self.reached["word of a lease that was over was refused"] += 1
 
     def on_killed(self, host: Host) -> None:
-        """Memory is gone: what counts is on disk, and `JobDurability` looks at that."""
+        """Forget a crashed node's in-memory job state. `JobDurability` checks what is on disk."""
         for key in [key for key in self._shards if key[0] == host.index]:
             del self._shards[key], self._status[key], self._sinks[key]
 
@@ -203,12 +210,12 @@ def _check_move(host: Host, name: JobId, was: ShardRow, row: ShardRow) -> None:
 
 
 class CheckpointOwnership(Invariant):
-    """A shard resumes only from a checkpoint that this same shard has saved."""
+    """Checks that a shard resumes only from a checkpoint that the same shard has saved."""
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._saved: dict[Cid, set[str]] = {}
-        """By state, the shards that have saved it: job and number."""
+        """The shards (job id and shard number) that saved each checkpoint, keyed by its CID."""
 
     def after_event(
         self,
@@ -229,22 +236,25 @@ class CheckpointOwnership(Invariant):
 
 
 class StageInputs(Invariant):
-    """A shard starts when its inputs exist, and takes them from the lease that counts."""
+    """Checks that a shard starts only when its inputs exist, and come from the valid lease."""
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._made: dict[tuple[NodeId, str], Cid] = {}
-        """The output of a run on a node."""
+        """The CID of the output of each finished run, keyed by (node, run id)."""
         self._runs: dict[tuple[NodeId, Lease], str] = {}
-        """Under which run a holder has a lease: a later leader's is of the same."""
+        """The run id of each (holder, lease). A lease adopted by a new leader keeps its run id."""
         self._due: dict[tuple[NodeId, Lease], list[tuple[Input, ...]]] = {}
-        """What the shard of a lease takes, as it was when its scheduler offered it or, of a part of
-        a pipeline, each time when that told it to begin.
+        """The acceptable inputs of each lease's shard, keyed by (coordinator, lease).
+
+        They are recorded when the coordinator offers the lease or, for a member of a pipeline, each
+        time the coordinator tells it to start.
         """
         self._begun: set[tuple[NodeId, Lease]] = set()
         self._forgotten: set[tuple[NodeId, Lease]] = set()
-        """Offers that a scheduler on an old copy of its disk may make anew, of other outputs: who
-        has the lease may know either.
+        """Offers that a coordinator may repeat with other inputs, because its disk was rolled back.
+
+        The lease holder may have received either version.
         """
 
     def after_event(
@@ -260,7 +270,7 @@ class StageInputs(Invariant):
             self._forgotten.update(key for key in self._due if key[0] == host.id)
         if isinstance(event, ShardFinished) and event.output is not None:
             self._made[host.id, event.run] = event.output
-        # These are at work already, whatever has become of what they took.
+        # Adopted shards are already running, so their inputs need not exist any more.
         view = host.node.scheduler.view()
         adopted = [e for e in effects if isinstance(e, ReportJob) and e.what == "adopted"]
         for report in adopted:
@@ -303,7 +313,7 @@ class StageInputs(Invariant):
         return key in self._due and key not in self._forgotten
 
     def _begin_pipeline(self, host: Host, job: ActiveJob, index: int) -> None:
-        """A part of a pipeline begins, with the inputs that exist now."""
+        """Record the inputs that exist now as acceptable for a pipeline shard that is starting."""
         given_before = self._due[host.id, (job.name, index, job.shards[index].epoch)]
         if any(job.producer_of(taken) is None for taken in job.spec_of(index).takes):
             return
@@ -313,7 +323,9 @@ class StageInputs(Invariant):
             self.reached["a pipeline had its places together"] += 1
 
     def _begins(self, job: ActiveJob, index: int) -> tuple[Input, ...]:
-        """What a shard takes that can run from now on."""
+        """Return the inputs of a shard that may now start; check that its pipeline is all
+        placed.
+        """
         takes = job.spec_of(index).takes
         others = [] if takes else [i for i in job.gangs.get(index, ()) if i != index]
         missing = [i for i in others if job.shards[i].phase in (Phase.WAITING, Phase.OFFERED)]
@@ -324,7 +336,9 @@ class StageInputs(Invariant):
         return tuple(self._given(job, index, taken) for taken in job.spec_of(index).takes)
 
     def _given(self, job: ActiveJob, index: int, taken: int) -> Input:
-        """What a shard takes from another: what that has put out, where it was."""
+        """Return shard `taken`'s output as an input, checking that its holder really
+        produced it.
+        """
         number = job.producer_of(taken)
         require(number is not None, "a shard starts when what it takes is there", job.name, index)
         assert number is not None

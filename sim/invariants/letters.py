@@ -1,4 +1,4 @@
-"""Letters: kept before they are promised, read once, and in the order of their stream."""
+"""Invariants of letters, the durable messages between programs."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ LetterStream: TypeAlias = tuple[int, NodeId, str]
 
 
 class LetterDelivery(Invariant):
-    """Remembers every letter that could be read, by host."""
+    """Checks that letters are on disk before they are reported, and arrive once, in
+    stream order.
+    """
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
@@ -52,7 +54,7 @@ class LetterDelivery(Invariant):
         require(row, "a letter that may be read is on disk", host.name, number)
         found = host.node.letters.mailbox.find(number)
         if found is None or "custody" in host.waived:
-            return  # taken at once, or of a time before an old copy of the database
+            return  # already read, or possibly a duplicate after a database rollback
         name = (host.index, found.source, found.letter.id)
         require(name not in self._read, "a letter is read once", host.name, found.letter.id)
         self._read.add(name)

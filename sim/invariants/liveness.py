@@ -1,4 +1,8 @@
-"""Rest: what must hold when nothing has been wrong for a while: all is known, done and empty."""
+"""Liveness properties, which must hold once the mesh has been free of faults for some time.
+
+By then all nodes must know each other and have good routes, all work must be finished, and no queue
+may have anything left in it.
+"""
 
 from __future__ import annotations
 
@@ -22,14 +26,22 @@ from sim.outcomes.outcome import LetterOutcome
 from sim.outcomes.recorder import JobLog, OutcomeRecorder, job_view
 
 SLACK_NS = 2 * SECOND
-"""A contact younger than this may still be on its way."""
+"""Margin at both ends of a contact, within which its link need not be up or usable for routes."""
 
 NEWS_NS = 30 * SECOND
-"""That there is one way more waits two seconds at every hop; the longest line has eleven."""
+"""Time allowed for a gossip statement to reach all nodes.
+
+News of an additional path is delayed by two seconds at every hop, and the longest line topology has
+eleven hops.
+"""
 
 
 def check_liveness(simulator: Simulator, recorder: OutcomeRecorder) -> None:
-    """Raises Violation for the first thing that is not well."""
+    """Check that the mesh has fully recovered: links, membership, routes, queues, letters and jobs.
+
+    Raises:
+        Violation: For the first property that does not hold.
+    """
     for host in simulator.hosts.values():
         require(host.node is not None or host.incarnation == 0, "everyone is back", host.name)
     living = [host for host in simulator.hosts.values() if host.node is not None]
@@ -40,9 +52,9 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder) -> None:
         for name in names:
             _routes(simulator, graph, name, names)
     for host in living:
-        _empty(simulator, host)
+        _check_drained(simulator, host)
         check_running_sums(host)
-        _same_as_its_disk(simulator, host)
+        _check_recoverable(simulator, host)
     counts = count_packets(recorder, simulator.hosts.values())
     require(counts["held"] == 0, "no packet is held for ever", counts)
     for name, letter in recorder.letters.items():
@@ -63,7 +75,10 @@ def _node(host: Host) -> Node:
 
 
 def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
-    """The links ready at both ends, with the delay of each way. All that should be are there."""
+    """Return the graph of links that are ready at both ends, with the delay of each direction.
+
+    Also check that every standing link and every planned link is up.
+    """
     graph = nx.DiGraph()
     by_id = {host.id: host for host in living}
     for host in living:
@@ -77,7 +92,7 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
             ):
                 contact = _contact(simulator, host, other)
                 delay = _delay(simulator, host, other, contact)
-                # Over before a packet from afar could take it.
+                # The contact ends before a packet from a distant node could use it.
                 ending = contact is not None and contact.finish < simulator.now + SLACK_NS
                 graph.add_edge(host.name, other.name, delay=delay, ending=ending)
     for host in living:
@@ -100,7 +115,7 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
 
 
 def _contact(simulator: Simulator, host: Host, other: Host) -> Contact | None:
-    """The contact of two nodes that the plan has now."""
+    """Return the planned contact between two hosts that is open now, or None."""
     plan = simulator.plan
     if plan is None or not (host.config.site and other.config.site):
         return None
@@ -110,7 +125,9 @@ def _contact(simulator: Simulator, host: Host, other: Host) -> Contact | None:
 
 
 def _delay(simulator: Simulator, host: Host, other: Host, contact: Contact | None) -> Duration:
-    """As the routers have it: the plan's light time, or what the sender measured."""
+    """Return a link's delay as routers see it: the plan's light time, or else the
+    measured delay.
+    """
     if simulator.plan is None or contact is None:
         return _node(host).router.standing_delay_ns(other.id)
     ends = sorted((simulator.plan.index_of(host.config.site), contact.peer))
@@ -118,22 +135,26 @@ def _delay(simulator: Simulator, host: Host, other: Host, contact: Contact | Non
 
 
 def _members(hosts: list[Host], lately: Instant) -> None:
-    """Membership equals truth, and all hold the newest of everyone, unless it was said lately."""
+    """Check that membership and gossip have converged among hosts that can reach each other.
+
+    Each host must know every other one correctly, suspect none, and hold their newest statements.
+    Statements issued at or after `lately` are exempt, because they may still be spreading.
+    """
     newest: dict[tuple[NodeId, str], int] = {}
     for host in hosts:
-        for said in _node(host).gossip.view():
+        for statement in _node(host).gossip.view():
             if (
-                said.author == host.id
-                and said.issued_at < lately
-                and isinstance(said.body, Presence | LinkState)
+                statement.author == host.id
+                and statement.issued_at < lately
+                and isinstance(statement.body, Presence | LinkState)
             ):
-                newest[host.id, type(said.body).__name__] = said.sequence
+                newest[host.id, type(statement.body).__name__] = statement.sequence
     spoken: dict[tuple[NodeId, str, int], Statement] = {}
     for host in hosts:
-        for said in _node(host).gossip.view():
-            if said.issued_at < lately and not isinstance(said.body, Beacon):
-                number = (said.author, kind_of(said.body), said.sequence)
-                same = spoken.setdefault(number, said) == said
+        for statement in _node(host).gossip.view():
+            if statement.issued_at < lately and not isinstance(statement.body, Beacon):
+                number = (statement.author, kind_of(statement.body), statement.sequence)
+                same = spoken.setdefault(number, statement) == statement
                 require(same, "all hold the same under one number", host.name, *number)
     for host in hosts:
         members = _node(host).router.members
@@ -154,7 +175,7 @@ def _members(hosts: list[Host], lately: Instant) -> None:
 
 
 def _routes(simulator: Simulator, graph: nx.DiGraph, name: str, names: list[str]) -> None:
-    """Every node's own table leads to everyone without a loop, near the optimum."""
+    """Check that node `name` has a loop-free, nearly optimal route to every reachable node."""
     source = simulator.host(name)
     ends = _stations(simulator) - {name}
 
@@ -176,7 +197,7 @@ def _routes(simulator: Simulator, graph: nx.DiGraph, name: str, names: list[str]
 
 
 def _stations(simulator: Simulator) -> set[str]:
-    """Those on the ground: they relay nothing."""
+    """Return the names of the ground stations, which do not relay packets."""
     plan = simulator.plan
     if plan is None:
         return set()
@@ -184,7 +205,7 @@ def _stations(simulator: Simulator) -> set[str]:
 
 
 def _walk(simulator: Simulator, host: Host, to: NodeId, hops_max: int) -> None:
-    """Hand over as each router on the way would: nobody is met twice."""
+    """Follow each router's next hop from `host` to node `to`, and check that no node repeats."""
     at = simulator.now
     met = [host.name]
     while host.id != to:
@@ -203,16 +224,17 @@ def _walk(simulator: Simulator, host: Host, to: NodeId, hops_max: int) -> None:
         met.append(host.name)
 
 
-# --- what nodes keep --------------------------------------------------------------------------
+# --- leftover state ---------------------------------------------------------------------------
 
 
-def _empty(simulator: Simulator, host: Host) -> None:
+def _check_drained(simulator: Simulator, host: Host) -> None:
+    """Check that a node has no packets, letters, fetches, services, shards or pins left over."""
     node = _node(host)
     held = node.forwarder.view()
     require(not held, "nothing is in custody", host.name, held[:1])
     letters = node.letters.outbox.view()
     require(not letters, "no letter is sent for ever", host.name, letters[:1])
-    # An old copy of the database has forgotten letters whose receipts are out: their turn passes.
+    # A database rollback forgets letters that were acknowledged, so it leaves gaps in streams.
     rolled_back = {one.id for one in simulator.hosts.values() if "custody" in one.waived}
     early = [
         kept
@@ -221,7 +243,7 @@ def _empty(simulator: Simulator, host: Host) -> None:
     ]
     require(not early, "no letter waits for ever for its turn", host.name, early[:1])
     require(not node.blobs.view(), "no fetch goes on for ever", host.name, node.blobs.view())
-    # Nor does an old copy know the last state of a service, and what it knows has been let go.
+    # A rollback also loses a service's latest state, and the older state has been released.
     going = [service.name for service in node.services.view() if not service.row.stopped]
     require(
         not going or "results" in host.waived, "a service takes all its turns", host.name, going
@@ -232,7 +254,7 @@ def _empty(simulator: Simulator, host: Host) -> None:
         row.output for results in node.scheduler.sink.view().values() for row in results.values()
     ]
     if any("jobs" in one.waived for one in simulator.hosts.values()):
-        # Who has forgotten a job tells no guardian of its end: they keep it until its time is up.
+        # A leader that has forgotten a job never ends it, so replicas keep it until it expires.
         rows += [cid for replica in node.scheduler.replicator.live.values() for cid in replica.kept]
     for service in node.services.view():
         rows += () if service.row.stopped else service.row.spec.cids
@@ -243,19 +265,22 @@ def _empty(simulator: Simulator, host: Host) -> None:
 
 
 def _delivered(simulator: Simulator, name: PacketId, letter: LetterOutcome) -> None:
-    """What was promised to a sender has come true, and is not forgotten."""
+    """Check that a letter which its sender stored has arrived, and is known to its receiver."""
     sender = simulator.host(letter.source)
     receiver = simulator.host(letter.destination)
     if "custody" in sender.waived | receiver.waived:
         return
     there = _node(receiver).letters.mailbox.knows(sender.id, name)
-    # It stays at "sending" if the sender crashed after its row was deleted and before it reported.
+    # The state stays "sending" if the sender crashed between deleting the row and reporting.
     reported = letter.state in ("ok", "sending")
     require(there and reported, "a letter that was kept arrives", letter, there)
 
 
-def _same_as_its_disk(simulator: Simulator, host: Host) -> None:
-    """A node that started now would know what this one does: its jobs, results and links."""
+def _check_recoverable(simulator: Simulator, host: Host) -> None:
+    """Check that a node restarted from this host's disk would recover the running node's state.
+
+    The comparison covers jobs, results, standing links and the gossip sequence number.
+    """
     node = _node(host)
     keys = host.sign, modelled_verifier(), host.authenticate
     fresh = Node(host.config, random_stream(0, "fresh"), *keys)
@@ -269,19 +294,24 @@ def _same_as_its_disk(simulator: Simulator, host: Host) -> None:
     jobs = {view.job: view for view in fresh.scheduler.coordinator.view()}
     for view in node.scheduler.coordinator.view():
         there = jobs.pop(view.job, None)
-        same = there is not None and _lasting(there) == _lasting(view)
+        same = there is not None and _durable_state(there) == _durable_state(view)
         require(same, about, host.name, there, view)
     require(not jobs, about, host.name, jobs)
 
 
-def _lasting(view: JobView) -> object:
+def _durable_state(view: JobView) -> object:
+    """Return the part of a job's state that must be the same after a restart."""
     if view.row.status is JobStatus.COMPLETED:
         return view.row, view.shards
     return view.row, [shard.row.epoch for shard in view.shards]
 
 
 def _done(simulator: Simulator, view: JobView | None, log: JobLog, falsified: bool) -> None:
-    """An accepted job is finished, once, with the result that its inputs give."""
+    """Check that an accepted job has completed, and that its sink has the correct results.
+
+    Args:
+        falsified: Whether a shard returned a wrong result. If so, only verified shards are checked.
+    """
     owner = simulator.host_of(log.node)
     name = log.job
     assert owner is not None
@@ -302,7 +332,7 @@ def _done(simulator: Simulator, view: JobView | None, log: JobLog, falsified: bo
     for shard, expected in zip(
         view.shards[: view.size], expected_outputs(view.row.spec), strict=True
     ):
-        # One that was taken may be over without an output: who took that are delivered.
+        # An intermediate shard may end without an output, once its consumers are delivered.
         if shard.index in taken or shard.index in unchecked:
             continue
         right = shard.row.output == expected
@@ -318,7 +348,7 @@ def _done(simulator: Simulator, view: JobView | None, log: JobLog, falsified: bo
 
 
 def _unchecked(view: JobView) -> set[int]:
-    """Shards that nobody compared with a copy, as the job asks for none, and those they feed."""
+    """Return the shards whose results were not verified by a copy, and all that depend on them."""
     found: set[int] = set()
     for index, shard in enumerate(view.row.spec.shards):
         if index not in view.row.copies or found.intersection(shard.takes):

@@ -1,4 +1,4 @@
-"""Membership: nobody is held for gone for a gap of the plan, nor while a way leads there."""
+"""The accuracy invariant of the failure detector: no healthy node is declared dead."""
 
 from __future__ import annotations
 
@@ -23,28 +23,31 @@ from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, require
 
 LATELY_NS = 60 * SECOND
-"""A verdict may rest on trouble that is no older."""
+"""Maximum age of the restart or link failure that may justify declaring a live node dead."""
 
 OLD_NS = 30 * SECOND
-"""A link that both ends have had for so long is known to everyone."""
+"""Age after which a link that is up at both ends is assumed to be known to all nodes."""
 
 PLANNED = ("contact-ended", "disconnected")
-"""Codes of ends that are no trouble."""
+"""The codes of orderly link closures, which are no evidence of a failure."""
 
 
 class DetectorAccuracy(Invariant):
-    """Keeps its own book of who had trouble when, and which links stand at both ends."""
+    """Checks that no live node is declared dead for a planned contact gap, or while reachable.
+
+    The invariant keeps its own record of each node's latest failure, and of which links are up.
+    """
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._down: set[NodeId] = set()
         self._trouble: dict[NodeId, Instant] = {}
         self._ends: dict[NodeId, dict[LinkId, tuple[NodeId, Instant]]] = {}
-        """Of each node its links: to whom, since when."""
+        """The open links of each node, each with its peer and the time at which it came up."""
         self._stations: set[NodeId] = set()
-        """Who is on the ground by the plan, and relays nothing."""
+        """The nodes that are ground stations in the contact plan, and so do not relay packets."""
         self._liars: set[NodeId] = set()
-        """Who has claimed links that it never had."""
+        """The Byzantine nodes that have advertised links which they never had."""
 
     def after_event(
         self,
@@ -77,7 +80,7 @@ class DetectorAccuracy(Invariant):
             if isinstance(effect, CloseLink):
                 self._ended(host, effect.link, effect.code, local_time)
             elif isinstance(effect, Note):
-                self._judged(host, effect, local_time)
+                self._check_verdict(host, effect, local_time)
 
     def _ended(self, host: Host, link: LinkId, code: str, local_time: Instant) -> None:
         ended = self._ends[host.id].pop(link, None)
@@ -88,7 +91,7 @@ class DetectorAccuracy(Invariant):
         self._down.add(host.id)
         self._ends.pop(host.id, None)
 
-    def _judged(self, host: Host, note: Note, local_time: Instant) -> None:
+    def _check_verdict(self, host: Host, note: Note, local_time: Instant) -> None:
         if note.code == "node-cleared":
             self.reached["a node was doubted and cleared"] += 1
         if note.code != "node-gone":
@@ -101,11 +104,11 @@ class DetectorAccuracy(Invariant):
             return
         lately = local_time - self._trouble.get(node, -LATELY_NS) < LATELY_NS
         require(lately, "nobody is gone for a gap of the plan", host.name, node)
-        way = node in self._reached(host.id, local_time)
-        require(not way, "nobody is gone to whom a way leads", host.name, node)
+        reachable = node in self._reachable_from(host.id, local_time)
+        require(not reachable, "nobody is gone to whom a way leads", host.name, node)
 
-    def _reached(self, node: NodeId, local_time: Instant) -> set[NodeId]:
-        """Where links lead that both ends have had for long."""
+    def _reachable_from(self, node: NodeId, local_time: Instant) -> set[NodeId]:
+        """Return the nodes reachable from `node` over links that have been up for over `OLD_NS`."""
         found = {node}
         edge = [node]
         while edge:

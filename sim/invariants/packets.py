@@ -1,4 +1,4 @@
-"""Packets: forwarding rules, custody, genuine sources, and none that vanishes."""
+"""Invariants of packet forwarding: hop rules, custody transfer, authenticity and conservation."""
 
 from __future__ import annotations
 
@@ -21,12 +21,18 @@ from sim.invariants.invariant import Invariant, require
 from sim.outcomes.recorder import OutcomeRecorder, packets_held_at
 
 DECODED_SENT_TAGS = {b"\xa6packet", b"\xa8accepted", b"\xa7refused", b"\xa7listing"}
+"""The msgpack-encoded tags of the sent messages that `ForwardingRules` decodes and checks."""
 
 LONG_NS = 5_000_000_000
+"""Custody time above which a packet counts towards the coverage label for long-held packets."""
 
 
 class ForwardingRules(Invariant):
-    """Packets leave in time, within a contact and with one hop more; each is delivered once."""
+    """Checks the rules of each hop, and that a node delivers each packet only once.
+
+    A packet must be sent before it expires, during a contact, with an unchanged priority and with
+    its hop count increased by one.
+    """
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
@@ -36,7 +42,7 @@ class ForwardingRules(Invariant):
         self._delivered: set[tuple[int, int, PacketId]] = set()
         self._urgent: dict[PacketId, Priority] = {}
         self._forged: set[object] = set()
-        """Packets that the node has just found forged: accepted, but not remembered."""
+        """Packets found forged in the current event, which the node acknowledges but forgets."""
 
     def after_event(
         self,
@@ -54,20 +60,22 @@ class ForwardingRules(Invariant):
         self._forged = {note.fields["packet"] for note in notes if note.code == "forged-source"}
         for effect in effects:
             if isinstance(effect, SendFrame) and message_tag(effect.frame) in DECODED_SENT_TAGS:
-                self._said(host, effect, protocols.LINK.decode(effect.frame), local_time)
+                self._check_sent(host, effect, protocols.LINK.decode(effect.frame), local_time)
             elif isinstance(effect, PayloadArrived):
                 key = (host.index, host.incarnation, effect.packet)
                 require(key not in self._delivered, "a packet is delivered once", effect.packet)
                 self._delivered.add(key)
 
-    def _said(self, host: Host, said: SendFrame, message: LinkMessage, local_time: Instant) -> None:
+    def _check_sent(
+        self, host: Host, sent: SendFrame, message: LinkMessage, local_time: Instant
+    ) -> None:
         urgent = message.priority if isinstance(message, Packet) else Priority.CONTROL
-        require(said.priority == urgent, "a frame goes as urgent as it is", host.name, message)
+        require(sent.priority == urgent, "a frame goes as urgent as it is", host.name, message)
         match message:
             case Packet():
                 first = self._urgent.setdefault(message.id, urgent)
                 require(first == urgent, "no hop changes a packet's priority", message.id)
-                self._forwarded(host, said.link, message, local_time)
+                self._forwarded(host, sent.link, message, local_time)
             case Accepted(packet=packet, hop=hop):
                 key = (host.index, packet, hop)
                 self.reached["a packet came again and was accepted again"] += key in self._accepted
@@ -100,18 +108,20 @@ class ForwardingRules(Invariant):
         self.reached["a dead link was written on a packet"] += bool(packet.dead)
 
     def _custody(self, host: Host, packet: PacketId, hop: int) -> None:
-        """A node has, or had, each packet that it accepts."""
+        """Check that a node which acknowledges a packet has recorded it in its table of
+        seen ones.
+        """
         assert host.node is not None
         seen = packet in self._forged or (packet, hop) in host.node.forwarder.tables().seen
         require(seen, "who accepts a packet remembers it", host.name, packet, hop)
 
 
 class CustodyConservation(Invariant):
-    """A packet is held by at least one node until it is delivered or given up with a code.
+    """Checks that some node holds each packet until it is delivered or dropped with an error code.
 
-    A packet in custody of one node alone, in memory, is lost with that node. Nothing else loses
-    one: no link, no refusal, no word of a neighbour. A durable packet that a relay has accepted is
-    on its disk, and there when it starts again.
+    The only permitted silent loss is the crash of a node that holds the only copy in memory. No
+    link failure, refusal or message from a neighbour may lose a packet. A durable packet must be on
+    a relay's disk when the relay acknowledges it, and must be restored after a restart.
     """
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
@@ -121,7 +131,10 @@ class CustodyConservation(Invariant):
         self._settled: set[PacketId] = set()
         self._durable: set[PacketId] = set()
         self._inside: dict[PacketId, set[PacketId]] = {}
-        """By batch, the payloads in it: its source reports their ends, not that of the batch."""
+        """The ids of the payloads in each batch packet, keyed by the batch's id.
+
+        The source reports the outcome of each payload, and not the outcome of the batch.
+        """
 
     def after_event(
         self,
@@ -167,7 +180,9 @@ class CustodyConservation(Invariant):
         return packet in self._settled or self._inside.get(packet, {packet}) <= self._settled
 
     def _received(self, host: Host, packet: Packet) -> None:
-        """A packet at its destination has arrived."""
+        """Mark a received packet as settled if this node is its destination and has
+        delivered it.
+        """
         assert host.node is not None
         if packet.destination == host.id and packet.id in host.node.forwarder.tables().delivered:
             self._settled.add(packet.id)
@@ -183,18 +198,20 @@ class CustodyConservation(Invariant):
         self._settled.add(packet)
 
     def on_effect(self, host: Host, effect: Effect) -> None:
-        """What an acknowledgement promises is on disk when it leaves."""
+        """Check that a durable packet is on disk when its acknowledgement is sent."""
         if not isinstance(effect, SendFrame) or message_tag(effect.frame) != b"\xa8accepted":
             return
-        said = protocols.LINK.decode(effect.frame)
-        assert isinstance(said, Accepted) and host.node is not None
-        custody = host.node.forwarder.tables().custody.packets.get((said.packet, said.hop + 1))
+        sent = protocols.LINK.decode(effect.frame)
+        assert isinstance(sent, Accepted) and host.node is not None
+        custody = host.node.forwarder.tables().custody.packets.get((sent.packet, sent.hop + 1))
         if custody is not None and custody.packet.durable:
             row = custody_row(custody.packet).key in host.rows
-            require(row, "a durable packet is on disk before it is accepted", host.name, said)
+            require(row, "a durable packet is on disk before it is accepted", host.name, sent)
 
     def on_killed(self, host: Host) -> None:
-        """Packets in memory alone are lost; those on disk come back."""
+        """Write off the packets that a crashed node held only in memory. Those on disk
+        stay held.
+        """
         on_disk = {(packet.id, len(packet.hops)) for packet in restore_packets(host.rows.items())}
         for key in list(self._held.get(host.index, {})):
             if key in on_disk:
@@ -207,9 +224,9 @@ class CustodyConservation(Invariant):
         del self._held[host.index][key]
         self._custodians[packet] -= 1
         if packet in self._durable and hops > 1:
-            return  # not accepted yet: the node before it holds it
-        # That may hold it still, and let go when an Accepted arrives that was under way: so the
-        # packet may be lost, however many hold it now.
+            return  # not acknowledged yet, so the previous hop still holds the packet
+        # The previous hop may still hold a copy, but will drop it if an Accepted is in flight.
+        # The packet may therefore be lost, no matter how many nodes hold it now.
         self._settled.add(packet)
         self.reached["a packet went down with the node that held it"] += (
             self._custodians[packet] <= 0
@@ -217,9 +234,10 @@ class CustodyConservation(Invariant):
 
 
 class SourceAuthenticity(Invariant):
-    """No node acts on a packet that the node it names has not sent.
+    """Checks that no node delivers a packet whose source address is forged.
 
-    Keeps a hash of each packet at its source, and so knows forged ones without a key.
+    The invariant records a hash of each packet as it leaves its true source, so it recognises
+    forgeries without any key.
     """
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
@@ -236,9 +254,9 @@ class SourceAuthenticity(Invariant):
     ) -> None:
         for effect in effects:
             if isinstance(effect, SendFrame) and message_tag(effect.frame) == b"\xa6packet":
-                said = protocols.LINK.decode(effect.frame)
-                if isinstance(said, Packet) and said.source == host.id and len(said.hops) == 1:
-                    self._sent.add(hash(covered(said)))
+                sent = protocols.LINK.decode(effect.frame)
+                if isinstance(sent, Packet) and sent.source == host.id and len(sent.hops) == 1:
+                    self._sent.add(hash(covered(sent)))
         if isinstance(message, Packet) and message.destination == host.id:
             self._received(host, message)
 
@@ -251,10 +269,19 @@ class SourceAuthenticity(Invariant):
 
 
 def check_packet_conservation(recorder: OutcomeRecorder, held: Set[PacketId]) -> dict[str, int]:
-    """Packets sent = delivered + lost with a code + still held; raises Violation when some vanish.
+    """Check that every packet sent is delivered, lost with an error code, or still held.
 
-    `held` is in custody of the living, and on the disks of the dead. What was in memory of a node
-    when it was killed, and nowhere else, is lost as "node-killed".
+    A packet that existed only in the memory of a killed node is marked as lost with the code
+    "node-killed", and one that a black hole dropped with "black-hole".
+
+    Args:
+        held: The packets in custody of running nodes, or on the disks of nodes that are down.
+
+    Returns:
+        The numbers of packets that are "sent", "delivered", "lost" and "held".
+
+    Raises:
+        Violation: If a packet has vanished without an explanation.
     """
     counts = {
         "sent": len(recorder.sent),
@@ -276,12 +303,16 @@ def check_packet_conservation(recorder: OutcomeRecorder, held: Set[PacketId]) ->
 
 
 def count_packets(recorder: OutcomeRecorder, hosts: Iterable[Host]) -> dict[str, int]:
-    """Packets sent, delivered, lost and held by hosts. Raises Violation when one has vanished."""
+    """Return the numbers of packets that are "sent", "delivered", "lost" and "held" by the hosts.
+
+    Raises:
+        Violation: If a packet has vanished without an explanation.
+    """
     held = {packet for host in hosts for packet in packets_held_at(host)}
     return check_packet_conservation(recorder, held)
 
 
 def message_tag(frame: bytes) -> bytes:
-    """The tag of a link message as it is on the wire, without decoding the rest."""
+    """Return the msgpack-encoded tag of the link message in a frame, without decoding the rest."""
     head = 3 if frame[:1] == b"\xdc" else 1  # an array of more than 15 items
     return frame[head : head + 1 + (frame[head] & 0x1F)] if len(frame) > head else b""

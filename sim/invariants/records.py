@@ -1,4 +1,4 @@
-"""Records of gossip: sequences rise, and nothing is believed without signature and permission."""
+"""Invariants of gossip records: sequence numbers increase, and records are signed and permitted."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ from sim.invariants.packets import message_tag
 
 
 class RecordMonotonicity(Invariant):
-    """At every node an author's sequence only rises, and each statement is signed."""
+    """Checks that each author's sequence numbers only increase, and that statements are signed."""
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._seen: dict[tuple[int, int, int], int] = {}
         self._forgiven: set[NodeId] = set()
-        """Authors on an old copy of their disk, which use numbers again."""
-        self._said: dict[tuple[NodeId, int], bytes] = {}
-        """The statement that each author has sent under each number."""
+        """Authors whose disk was rolled back, and which may therefore reuse sequence numbers."""
+        self._statements: dict[tuple[NodeId, int], bytes] = {}
+        """The encoded statement that was sent under each (author, sequence number)."""
 
     def after_event(
         self,
@@ -63,11 +63,16 @@ class RecordMonotonicity(Invariant):
             number = said.sequence
             reserved = number <= promised
             require(reserved, "a number is reserved on disk before it is used", host.name, number)
-            same = self._said.setdefault((host.id, number), record.statement) == record.statement
+            same = (
+                self._statements.setdefault((host.id, number), record.statement) == record.statement
+            )
             require(same, "no sequence number is used twice", host.name, number)
 
     def _excluded(self, host: Host) -> None:
-        """A node whose certificate was revoked is forgotten, and starts anew when allowed again."""
+        """Forget the sequence numbers of the statements that a host dropped after a revocation.
+
+        A revoked node starts afresh if it is admitted again.
+        """
         assert host.node is not None
         held = host.node.gossip.tables().statements
         for place in [p for p in self._seen if p[0] == host.index and held.get(p[2]) is None]:
@@ -104,9 +109,10 @@ class RecordMonotonicity(Invariant):
 
 
 class RecordAuthorization(Invariant):
-    """Where there are operators, no node holds a record, or a link, that they did not allow.
+    """Checks that no node accepts a record or a neighbour that the operators have not authorised.
 
-    Judged by a plain reading of the protocol (section 4), independent of `meshd.trust`.
+    The check applies only to meshes with operators. It implements section 4 of the protocol
+    directly, independently of `meshd.trust`.
     """
 
     def after_event(
@@ -122,7 +128,7 @@ class RecordAuthorization(Invariant):
         match message:
             case wire.Records(records=records):
                 for said in map(decode_entry, records):
-                    self._judge(host, said.tag, said.statement, local_time)
+                    self._check_statement(host, said.tag, said.statement, local_time)
             case Hello(node=node, certificate=sealed):
                 if host.node.neighbours.ready_link(node) is not None:
                     certificate = self._certificate(host, node, sealed)
@@ -133,7 +139,9 @@ class RecordAuthorization(Invariant):
                 orbit = effect.orbit
                 require(_possible(orbit), "no elements are taken that no orbit has", orbit.name)
 
-    def _judge(self, host: Host, tag: int, statement: Statement, local_time: Instant) -> None:
+    def _check_statement(
+        self, host: Host, tag: int, statement: Statement, local_time: Instant
+    ) -> None:
         assert host.node is not None
         held = host.node.gossip.tables().statements.get(tag)
         refused = held is None or held.statement.sequence < statement.sequence
@@ -156,7 +164,7 @@ class RecordAuthorization(Invariant):
             same = certificate is not None and certificate.site == body.site
             return same and certificate is not None and _holds(certificate, local_time)
         if not isinstance(body, Orbit):
-            return True  # of whom a presence was believed: looked at when that came
+            return True  # the author's certificate was checked with its presence record
         certificate = self._certificate(host, author, body.certificate)
         fleet = body.name.rsplit("-", 1)[0]
         if certificate is None or not _possible(body) or not _holds(certificate, local_time):
@@ -167,7 +175,10 @@ class RecordAuthorization(Invariant):
     def _certificate(
         self, host: Host, node: NodeId, sealed: SignedCertificate | None
     ) -> Certificate | None:
-        """The certificate, if a trusted operator signed it for this node; it may have expired."""
+        """Return the decoded certificate if a trusted operator signed it for `node`, or else None.
+
+        The certificate may have expired.
+        """
         if sealed is None:
             return None
         found = msgspec.msgpack.decode(sealed.certificate, type=Certificate)
@@ -181,10 +192,12 @@ class RecordAuthorization(Invariant):
 
 
 def _holds(certificate: Certificate, at: Instant) -> bool:
+    """Return whether the instant `at` is within the certificate's validity period."""
     return certificate.not_before <= at < certificate.not_after
 
 
 def _possible(orbit: Orbit) -> bool:
+    """Return whether orbital elements are finite and describe an ellipse that clears the Earth."""
     numbers = (orbit.eccentricity, orbit.mean_motion_rev_day, orbit.inclination_deg, orbit.bstar)
     finite = all(map(math.isfinite, numbers))
     axis_km = (398_600.8 / (orbit.mean_motion_rev_day * 2 * math.pi / 86_400) ** 2) ** (1 / 3)

@@ -1,4 +1,4 @@
-"""Guardians: what most of them have settled stays so, and each term of a job has one leader."""
+"""Raft's safety properties for replicated jobs: one leader per term, and no committed row lost."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from sim.invariants.invariant import Invariant, require
 
 
 class ReplicationSafety(Invariant):
-    """Keeps every row that counts, as the first leader had it who knew that it was settled."""
+    """Checks that each term of a job has one leader, and that committed rows never change.
+
+    The reference value of a row is the one held by the first leader that knew it to be committed.
+    """
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
@@ -24,7 +27,7 @@ class ReplicationSafety(Invariant):
         self._leaders: dict[tuple[JobId, int], NodeId] = {}
         self._settled: dict[JobId, dict[str, tuple[StateVersion, bytes]]] = {}
         self._forgetful: set[NodeId] = set()
-        """Nodes that came back on an old copy of their disk: their votes mean nothing."""
+        """Nodes whose disk was rolled back. Groups in which such a node votes are not checked."""
 
     def after_event(
         self,

@@ -1,4 +1,6 @@
-"""Services: each state follows from the one before, and none of them is ever taken back."""
+"""Invariants of stateful services: each state derives from the previous one, and is never
+undone.
+"""
 
 from __future__ import annotations
 
@@ -15,13 +17,13 @@ from sim.invariants.invariant import Invariant, require
 
 
 class ServiceContinuity(Invariant):
-    """Compares the services that a touched node keeps with what they were."""
+    """Checks after each event that a node's services advance by one turn at a time."""
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._rows: dict[tuple[int, str], ServiceRow] = {}
-        self._told: dict[tuple[int, str, Instant], int] = {}
-        """The last turn that anybody was told of."""
+        self._answered: dict[tuple[int, str, Instant], int] = {}
+        """The latest turn whose answer was reported, per (host, service name, start time)."""
 
     def after_event(
         self,
@@ -40,11 +42,11 @@ class ServiceContinuity(Invariant):
                 continue
             if before is not None and before.begun_at == row.begun_at:
                 self._followed(host, service, before)
-            _alone(host, service)
+            _check_single_turn(host, service)
             self._rows[key] = row
 
     def _followed(self, host: Host, service: Service, before: ServiceRow) -> None:
-        """One state on at most, and made from the last."""
+        """Check that a service advanced by at most one turn, computed from the previous state."""
         row = service.row
         name = service.name
         self.reached["a service was handed over"] += row.node not in (before.node, None)
@@ -67,18 +69,20 @@ class ServiceContinuity(Invariant):
         row = service_rows.decode(host.rows[SERVICE_ROW + name])
         key = (host.index, name, row.begun_at)
         require(row.turn >= turn, "an answer is on disk", name, turn, row)
-        fresh = turn >= self._told.get(key, 0) or "jobs" in host.waived
+        fresh = turn >= self._answered.get(key, 0) or "jobs" in host.waived
         require(fresh, "the state of a service never goes back", name, turn)
-        self._told[key] = turn
+        self._answered[key] = turn
 
     def on_killed(self, host: Host) -> None:
-        """Memory is gone: it goes on from what is on disk."""
+        """Forget a crashed node's in-memory service state, because it resumes from its disk."""
         for key in [key for key in self._rows if key[0] == host.index]:
             del self._rows[key]
 
 
-def _alone(host: Host, service: Service) -> None:
-    """Nobody else has a turn: what runs is the one under way, or a copy of it."""
+def _check_single_turn(host: Host, service: Service) -> None:
+    """Check that a service's only running jobs are its current turn and that turn's
+    standby copy.
+    """
     assert host.node is not None
     own = [service.row.job, service.standby.job if service.standby else None]
     for view in host.node.scheduler.coordinator.view():

@@ -1,6 +1,6 @@
-"""What became of a run, in the same records under every driver.
+"""The results of a simulation run, in records that are the same for every driver.
 
-`OutcomeRecorder` (recorder.py) writes them while a mesh runs, and samples.py its figures at an
-instant. Metrics, expectations, reports and sweeps read the `Outcome` (outcome.py) that a driver
-returns at the end.
+While a mesh runs, `OutcomeRecorder` (recorder.py) tracks its packets, letters and jobs, and
+samples.py takes periodic measurements. At the end the driver returns an `Outcome` (outcome.py),
+from which metrics, expectations, reports and sweeps are computed.
 """

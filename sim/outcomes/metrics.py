@@ -1,4 +1,4 @@
-"""Metrics: the figures of an outcome by name, and whether what was expected came true."""
+"""The named metrics that are computed from a run's outcome, and the evaluation of `expect`."""
 
 from __future__ import annotations
 
@@ -18,16 +18,17 @@ from sim.scenario.schema import Expectation, Scenario
 from sim.scenario.script_source import ScriptUse
 
 _COUNTERS = ("note.", "trace_items", "late_ms")
+"""Name prefixes of the driver counters, whose full names are known only after a run."""
 
 
 def _rank(ordered: Sequence[float], percent: float) -> float:
-    """Nearest rank: the smallest value that so many percent do not exceed; NaN for none."""
+    """Return the nearest-rank percentile of sorted values, or NaN if there are none."""
     return ordered[max(0, -int(-len(ordered) * percent // 100) - 1)] if ordered else float("nan")
 
 
 @dataclass(frozen=True)
 class _Figures:
-    """What several metrics need, computed once."""
+    """Intermediate values of an outcome that several metrics share, each computed once."""
 
     outcome: Outcome
 
@@ -53,13 +54,15 @@ class _Figures:
         return self._of_arrived("waited_ns")
 
     def _of_arrived(self, what: str) -> list[int]:
-        """A figure of all packets that arrived and have it, in order."""
+        """Return the sorted values of the attribute `what` of all delivered packets that
+        have it.
+        """
         found = (getattr(p, what) for p in self.outcome.packets if p.arrived_at is not None)
         return sorted(value for value in found if value is not None)
 
     @cached_property
     def letter_ns(self) -> list[int]:
-        """From the posting to the receipt."""
+        """The sorted times from posting each delivered letter to receiving its acknowledgement."""
         ended = ((each.settled_at, each) for each in self.outcome.letters)
         return sorted(
             at - each.posted_at for at, each in ended if at is not None and each.state == "ok"
@@ -72,7 +75,7 @@ class _Figures:
 
     @cached_property
     def series(self) -> dict[str, list[Sample]]:
-        """Samples of the whole mesh, by metric."""
+        """The mesh-wide samples, grouped by metric. Per-node and per-link samples are left out."""
         found: dict[str, list[Sample]] = {}
         for sample in self.outcome.samples:
             if not sample.subject:
@@ -87,7 +90,9 @@ class _Figures:
         return max((sample.value for sample in self.series.get(metric, ())), default=of_none)
 
     def first_s(self, metric: str, at_least: float) -> float:
-        """Seconds from the start until a sample first reached this."""
+        """Return the seconds from the start until a metric first reached `at_least`; NaN
+        if never.
+        """
         for sample in self.series.get(metric, ()):
             if sample.value >= at_least:
                 return (sample.at - self.outcome.start) / SECOND
@@ -95,7 +100,7 @@ class _Figures:
 
     @cached_property
     def path_changes(self) -> int:
-        """How often a packet took another path than the one before it between the same two."""
+        """The number of packets whose path differs from the previous one between the same nodes."""
         last: dict[tuple[str, str], tuple[str, ...]] = {}
         changes = 0
         for packet in self.outcome.packets:
@@ -106,7 +111,9 @@ class _Figures:
         return changes
 
     def energy_wh(self, of: Literal["energy_j", "battery_j"]) -> float:
-        """Over all shards with a receipt that counts; NaN for none."""
+        """Return the sum of an energy field over all shard receipts in Wh; NaN if there
+        are none.
+        """
         shards = (shard for job in self.outcome.jobs for shard in job.shards)
         found = [value for shard in shards if (value := getattr(shard, of)) is not None]
         return sum(found) / 3_600 if found else nan
@@ -120,97 +127,117 @@ class _Figures:
 _Measure: TypeAlias = Callable[[_Figures], float]
 
 
-def _percentiles(name: str, of: str, unit_ns: int) -> dict[str, tuple[str, _Measure]]:
-    """p50, p90, p99 and max of a sorted list of nanoseconds, in a unit."""
+def _percentiles(name: str, of: str, unit_ns: int, meaning: str) -> dict[str, tuple[str, _Measure]]:
+    """Define the metrics `<name>_p50`, `_p90`, `_p99` and `_worst` of a list of durations.
+
+    Args:
+        of: The attribute of `_Figures` that holds the sorted durations in nanoseconds.
+        unit_ns: The unit of the metrics, in nanoseconds.
+        meaning: The description of the durations, for people.
+    """
 
     def measure(percent: float) -> _Measure:
         return lambda figures: _rank(getattr(figures, of), percent) / unit_ns
 
     words = {"p50": 50.0, "p90": 90.0, "p99": 99.0, "worst": 100.0}
     return {
-        f"{name}_{word}": (f"{name.rpartition('_')[0]}, {word}", measure(percent))
+        f"{name}_{word}": (f"{meaning}, {word}", measure(percent))
         for word, percent in words.items()
     }
 
 
 METRICS: dict[str, tuple[str, _Measure]] = {
-    "packets_sent": ("payloads given to a node", lambda f: len(f.outcome.packets)),
-    "packets_delivered": ("payloads that arrived", lambda f: len(f.latency_ns)),
-    "packets_lost": ("payloads given up, with a code", lambda f: f.lost()),
+    "packets_sent": ("packets sent by applications", lambda f: len(f.outcome.packets)),
+    "packets_delivered": ("packets that arrived", lambda f: len(f.latency_ns)),
+    "packets_lost": ("packets dropped with an error code", lambda f: f.lost()),
     "packets_held": (
-        "payloads still in custody at the end",
+        "packets still in a node's custody at the end",
         lambda f: len(f.outcome.packets) - len(f.latency_ns) - f.lost(),
     ),
     "packets_repeated": (
-        "deliveries of what had arrived before",
+        "duplicate deliveries of packets",
         lambda f: f.outcome.counters.get("packets_repeated", 0.0),
     ),
-    **_percentiles("latency_ms", "latency_ns", MILLISECOND),
-    **_percentiles("excess_us", "excess_ns", MICROSECOND),
-    **_percentiles("sending_us", "sending_ns", MICROSECOND),
-    **_percentiles("queued_us", "queued_ns", MICROSECOND),
-    **_percentiles("waited_us", "waited_ns", MICROSECOND),
-    "letters_posted": ("letters given to a node", lambda f: len(f.outcome.letters)),
-    "letters_delivered": ("letters with a receipt", lambda f: len(f.letter_ns)),
-    **_percentiles("letter_ms", "letter_ns", MILLISECOND),
-    "jobs_submitted": ("jobs given to a node", lambda f: len(f.outcome.jobs)),
+    **_percentiles("latency_ms", "latency_ns", MILLISECOND, "latency of delivered packets"),
+    **_percentiles("excess_us", "excess_ns", MICROSECOND, "latency beyond the router's prediction"),
+    **_percentiles("sending_us", "sending_ns", MICROSECOND, "serialisation delay over all hops"),
+    **_percentiles("queued_us", "queued_ns", MICROSECOND, "queueing delay over all hops"),
+    **_percentiles("waited_us", "waited_ns", MICROSECOND, "delay from waits for links and detours"),
+    "letters_posted": ("letters sent by applications", lambda f: len(f.outcome.letters)),
+    "letters_delivered": ("letters whose delivery was acknowledged", lambda f: len(f.letter_ns)),
+    **_percentiles(
+        "letter_ms", "letter_ns", MILLISECOND, "time from posting a letter to its receipt"
+    ),
+    "jobs_submitted": ("jobs submitted to a node", lambda f: len(f.outcome.jobs)),
     "jobs_completed": (
         "jobs with every result delivered",
         lambda f: sum(job.status == JobStatus.COMPLETED for job in f.outcome.jobs),
     ),
     "shards_delivered": (
-        "results at their sinks",
+        "shards whose result reached the sink",
         lambda f: sum(s.phase == Phase.DELIVERED for job in f.outcome.jobs for s in job.shards),
     ),
     "shards_replaced": (
-        "shards placed anew",
+        "times that a shard was placed again",
         lambda f: sum(job.replaced for job in f.outcome.jobs),
     ),
     "job_s_worst": (
-        "seconds from submit to the end, the slowest",
+        "seconds from a job's submission to its end, worst",
         lambda f: _rank(f.job_ns, 100) / SECOND,
     ),
-    "job_s_p50": ("seconds from submit to the end, median", lambda f: _rank(f.job_ns, 50) / SECOND),
-    "energy_wh": ("used by the results, as their receipts say", lambda f: f.energy_wh("energy_j")),
-    "battery_wh": ("of that, from batteries", lambda f: f.energy_wh("battery_j")),
+    "job_s_p50": (
+        "seconds from a job's submission to its end, median",
+        lambda f: _rank(f.job_ns, 50) / SECOND,
+    ),
+    "energy_wh": (
+        "energy used by shards, according to their receipts",
+        lambda f: f.energy_wh("energy_j"),
+    ),
+    "battery_wh": ("energy that shards drew from batteries", lambda f: f.energy_wh("battery_j")),
     "charge_share_least": (
-        "the least charge of any battery, sampled, 0 to 1",
+        "lowest sampled state of charge of any battery, 0 to 1",
         lambda f: min((s.value for s in f.series.get("charge_share_least", ())), default=nan),
     ),
     "temperature_c_most": (
-        "the most heat of any node, sampled",
+        "highest sampled temperature of any node",
         lambda f: f.most("temperature_c_most"),
     ),
     "alive": ("nodes alive at the end", lambda f: f.last("alive")),
     "links_missing": (
-        "links planned at the end and not up",
+        "planned links that are not up at the end",
         lambda f: f.last("links_planned") - f.last("links_up"),
     ),
     "known_share": (
-        "membership known to the living at the end, 0 to 1",
+        "fraction of the live nodes that a live node knows at the end, mean",
         lambda f: f.last("known_share"),
     ),
-    "known_s": ("seconds until everyone knew everyone", lambda f: f.first_s("known_share", 1.0)),
+    "known_s": (
+        "seconds until all live nodes knew each other",
+        lambda f: f.first_s("known_share", 1.0),
+    ),
     "held_most": (
-        "most packets in custody of one node, sampled",
+        "highest sampled number of packets in one node's custody",
         lambda f: f.most("held_max", 0.0),
     ),
     "path_changes": (
-        "packets that took another path than the one before between the same two",
+        "packets whose path differs from the previous packet's between the same nodes",
         lambda f: f.path_changes,
     ),
     "link_utilisation_worst": (
-        "of what the fullest link could carry in a sample's time, what it did, 0 to 1",
+        "highest utilisation of any link in any sampling interval, 0 to 1",
         lambda f: f.most("link_utilisation_worst"),
     ),
-    "broken": ("claims that did not hold", lambda f: len(f.outcome.broken)),
+    "broken": ("failed claims and errors of user code", lambda f: len(f.outcome.broken)),
     "events": ("events handled", lambda f: f.outcome.counters.get("events", float("nan"))),
 }
-"""Name to (what it is, how it is computed). NaN where there is nothing to measure."""
+"""The built-in metrics by name, each with its description and the function that computes it.
+
+A function returns NaN if the run has nothing to measure.
+"""
 
 
 def compute_metrics(outcome: Outcome) -> dict[str, float]:
-    """Every metric of an outcome, its counters, and what its script measured."""
+    """Return all built-in metrics of an outcome, its counters and its script's metrics, by name."""
     figures = _Figures(outcome)
     return {
         **{name: float(compute(figures)) for name, (_, compute) in METRICS.items()},
@@ -220,7 +247,13 @@ def compute_metrics(outcome: Outcome) -> dict[str, float]:
 
 
 def evaluate_expectations(scenario: Scenario, outcome: Outcome) -> tuple[Expectation, ...]:
-    """The clauses of `expect`, each met or not. Raises ScenarioError for an unknown metric."""
+    """Evaluate each clause of the scenario's `expect` table against the outcome.
+
+    Under the real driver, upper bounds on `excess_us` are widened to allow for software overhead.
+
+    Raises:
+        ScenarioError: If a clause names an unknown metric.
+    """
     values = compute_metrics(outcome)
     clauses = []
     for clause, expected in scenario.expect.items():
@@ -233,7 +266,10 @@ def evaluate_expectations(scenario: Scenario, outcome: Outcome) -> tuple[Expecta
 
 
 def _software_us(outcome: Outcome) -> float:
-    """What sockets and software may add to a real packet: for each hop of the longest way."""
+    """Return the real driver's allowance for socket and software delay, in microseconds.
+
+    The allowance is the per-hop tolerance times the hops of the longest path; 0 for other drivers.
+    """
     if outcome.driver != "real":
         return 0.0
     hops = max((len(packet.path) - 1 for packet in outcome.packets if packet.path), default=0)
@@ -241,9 +277,13 @@ def _software_us(outcome: Outcome) -> float:
 
 
 def validate_expectations(scenario: Scenario, use: ScriptUse) -> None:
-    """Refuse clauses about metrics that no run could have, before it is run.
+    """Check before a run that each clause of `expect` names a metric that the run can produce.
 
-    What a script measures may be known only after it has run, and so are the counters of a run.
+    The check is skipped for names that may exist only after a script has run: the script's own
+    metrics and the run's counters.
+
+    Raises:
+        ScenarioError: If a clause names an unknown metric.
     """
     if not use.is_complete or use.has_other_measures:
         return
@@ -254,7 +294,7 @@ def validate_expectations(scenario: Scenario, use: ScriptUse) -> None:
 
 
 def _clause(clause: str, values: dict[str, float]) -> tuple[str, Callable[[float, float], bool]]:
-    """The metric of a clause, and how its value is compared: equal, `_min` or `_max`."""
+    """Return the metric that an `expect` key names, and its comparison: equal, `_min` or `_max`."""
     if clause in values:
         return clause, lambda value, expected: value == expected
     name, _, bound = clause.rpartition("_")

@@ -1,4 +1,4 @@
-"""`Outcome`: everything that a driver returns of a run, in the same records under every driver."""
+"""`Outcome` and its parts: the complete results of a run, in one format for all drivers."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ import msgspec
 from protocols.types import Duration, Instant
 
 LATENESS_COUNTER = "late_ms_worst"
-"""A counter of the real driver: the most by which something due was done late."""
+"""Name of the real driver's counter for its worst lag behind real time, in milliseconds."""
 
 
 class PacketOutcome(msgspec.Struct):
-    """One payload an application sent; the recorder fills it in while the mesh runs.
+    """The record of one packet sent by an application, which is filled in while the mesh runs.
 
-    A ping has arrived when its answer is back.
+    A ping counts as arrived when its reply is back at the source.
     """
 
     packet: str
@@ -23,40 +23,45 @@ class PacketOutcome(msgspec.Struct):
     size_bytes: int
     sent_at: Instant
     predicted_at: Instant | None = None
-    """When the source's own router expected it there; None when it saw no way."""
+    """Arrival time that the source's router predicted on sending; None if it had no route."""
     predicted_path: tuple[str, ...] = ()
     arrived_at: Instant | None = None
     path: tuple[str, ...] = ()
-    """The nodes it went through, source and destination included; empty until it arrives."""
+    """The nodes that the packet visited, including both ends; empty until it arrives."""
     lost: str = ""
-    """The code of its end when it did not arrive."""
+    """The error code with which the packet was dropped; "" if it was not dropped."""
     sending_ns: Duration | None = None
-    """From the first bit to the last, over all links of its way; None where no driver can
-    tell."""
+    """Serialisation delay, summed over all hops; None if the driver cannot measure it."""
     queued_ns: Duration | None = None
-    """Behind other frames, over all links."""
+    """Time spent queued behind other frames, summed over all hops; None if not measured."""
 
     @property
     def latency_ns(self) -> Duration | None:
+        """Time from sending to arrival (the round trip for a ping); None if it has not arrived."""
         return None if self.arrived_at is None else self.arrived_at - self.sent_at
 
     @property
     def excess_ns(self) -> Duration | None:
-        """Latency beyond what was predicted when it was sent."""
+        """Latency beyond the prediction made on sending; None without an arrival or a
+        prediction.
+        """
         if self.arrived_at is None or self.predicted_at is None:
             return None
         return self.arrived_at - self.predicted_at
 
     @property
     def waited_ns(self) -> Duration | None:
-        """The rest of the excess: waits for a link to be ready, or another way than foreseen."""
+        """The excess latency that serialisation and queueing do not explain; None if unknown.
+
+        It comes from waiting for a link to become ready, or from a path other than predicted.
+        """
         if self.excess_ns is None or self.sending_ns is None or self.queued_ns is None:
             return None
         return self.excess_ns - self.sending_ns - self.queued_ns
 
 
 class LetterOutcome(msgspec.Struct):
-    """One letter an application sent. It is `delivered` when its receipt is back."""
+    """The record of one letter sent by an application. It counts as delivered when acknowledged."""
 
     letter: str
     source: str
@@ -64,23 +69,26 @@ class LetterOutcome(msgspec.Struct):
     stream: str
     posted_at: Instant
     state: str = "sending"
-    """"sending", "ok", or the code of its end."""
+    """The delivery state: "sending", "ok", or the error code with which the letter failed."""
     settled_at: Instant | None = None
 
 
 class ShardOutcome(msgspec.Struct, frozen=True):
+    """The state of one shard of a job at the time the outcome was taken."""
+
     index: int
     phase: str
     holder: str
-    """The node that holds it, or held it last; "" without one."""
+    """Name of the node that holds the shard's lease, or held it last; "" if there is none."""
     epoch: int
     energy_j: float | None = None
-    """As its receipt says; None without one, and on mains power."""
+    """Energy used, according to the shard's receipt; None without a receipt or on mains power."""
     battery_j: float | None = None
+    """The part of `energy_j` that was drawn from the battery."""
 
 
 class JobEvent(msgspec.Struct, frozen=True):
-    """One thing the job's own daemon reported: `what` as in `meshd.core.ReportJob`."""
+    """One progress report about a job. `what` takes the values of `meshd.core.ReportJob.what`."""
 
     at: Instant
     what: str
@@ -90,22 +98,25 @@ class JobEvent(msgspec.Struct, frozen=True):
 
 
 class JobOutcome(msgspec.Struct, frozen=True):
+    """The state and the history of one job at the time the outcome was taken."""
+
     job: str
     name: str
     node: str
-    """The node that took the job."""
+    """Name of the node at which the job was submitted."""
     submitted_at: Instant
     status: str
-    """As its daemon reports it; "unknown" while that is down."""
+    """The job's status as its daemon reports it; "unknown" while that daemon is down."""
     code: str = ""
     ended_at: Instant | None = None
     shards: tuple[ShardOutcome, ...] = ()
     replaced: int = 0
+    """Number of times that one of the job's shards was placed again."""
     steps: tuple[JobEvent, ...] = ()
 
 
 class TimelineEvent(msgspec.Struct, frozen=True):
-    """An action of the timeline; `nodes` are those that it affected."""
+    """A timeline action that was performed, with its time, its name and the nodes it affected."""
 
     at: Instant
     what: str
@@ -113,17 +124,17 @@ class TimelineEvent(msgspec.Struct, frozen=True):
 
 
 class Sample(msgspec.Struct, frozen=True, array_like=True):
-    """One figure at one instant: a row of a tidy table."""
+    """One measurement of one metric at one instant, which is a row of `samples.csv`."""
 
     at: Instant
     metric: str
     subject: str
-    """A node, a link ("a|b"), or "" for the whole mesh."""
+    """The thing measured: a node name, a link as "a|b", or "" for the whole mesh."""
     value: float
 
 
 class Outcome(msgspec.Struct, frozen=True):
-    """Instants are nanoseconds of mission time."""
+    """The complete results of one run. Instants are mission time in nanoseconds."""
 
     driver: str
     seed: int
@@ -136,12 +147,14 @@ class Outcome(msgspec.Struct, frozen=True):
     happened: tuple[TimelineEvent, ...] = ()
     samples: tuple[Sample, ...] = ()
     counters: dict[str, float] = {}
-    """What was counted over the whole run: events, frames, bytes..."""
+    """Totals that the driver counted over the whole run, such as events, frames and bytes."""
     measured: dict[str, float] = {}
-    """What the experiment's own script measured."""
+    """The custom metrics that the experiment's script recorded, by name."""
     broken: tuple[str, ...] = ()
-    """Claims of the script, and invariants, that did not hold."""
+    """Descriptions of the script's claims, and of any other checks, that failed."""
     trace_hash: str = ""
-    """Over every event and effect, where the driver is exact; in the quick modes over what became
-    of every packet; else empty."""
+    """A hash that identifies the run, or "" if the driver is not deterministic.
+
+    In mode `full` it covers every event and effect, and in the fast modes every packet outcome.
+    """
     mode: str = "full"

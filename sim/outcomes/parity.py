@@ -1,4 +1,7 @@
-"""Parity: whether outcomes of a scenario tell of the same decisions, and how far apart in time."""
+"""Differential testing of drivers: comparison of two outcomes of the same scenario.
+
+Two drivers have parity if their nodes made the same decisions, at nearly the same times.
+"""
 
 from __future__ import annotations
 
@@ -14,24 +17,29 @@ TOLERANCE_NS: dict[str, Duration] = {
     "full": 100 * MICROSECOND,
     "real": 10 * MILLISECOND,
 }
-"""How much longer or shorter than under the heap the median packet may take for each hop. Full:
-Noise's and yamux's bytes on the wire. Real: software and sockets, 1 to 3 ms on a quiet computer."""
+"""Allowed difference from the heap driver in the median per-hop latency, for each driver.
+
+The full driver also transmits the overhead of Noise and yamux. The real driver adds software and
+socket delays, which are 1 to 3 ms on an idle computer.
+"""
 
 
 class ParityResult(msgspec.Struct):
-    """What was compared of two outcomes, what differed, and how far apart like events are."""
+    """The comparison of two drivers' outcomes: which decisions differ, and by how much times do."""
 
     one: str
+    """Name of the first driver, which is the baseline of all time differences."""
     other: str
-    """The drivers."""
+    """Name of the second driver."""
     decisions: int = 0
+    """Number of decisions that were compared."""
     differences: list[str] = []
     packets_ns: list[Duration] = []
-    """For every packet that arrived under both: how much longer it took under the other."""
+    """The second driver's latency minus the first's, for each packet that both delivered."""
     hops_ns: list[Duration] = []
-    """The same, for each of its hops."""
+    """Each latency difference in `packets_ns`, divided by that packet's number of hops."""
     jobs_ns: list[Duration] = []
-    """For every job that ended under both."""
+    """The second driver's job duration minus the first's, for each job that ended under both."""
 
     @property
     def packets_apart_ns(self) -> Duration:
@@ -43,7 +51,7 @@ class ParityResult(msgspec.Struct):
 
     @property
     def hop_apart_ns(self) -> Duration:
-        """Of the median packet."""
+        """The median over all packets of the absolute per-hop latency difference."""
         return percentile(sorted(map(abs, self.hops_ns)), 50)
 
     @property
@@ -52,17 +60,26 @@ class ParityResult(msgspec.Struct):
 
     @property
     def holds(self) -> bool:
-        """The same decisions, in time."""
+        """Whether all decisions are equal and the per-hop latency difference is within
+        tolerance.
+        """
         return not self.differences and self.hop_apart_ns <= self.tolerance_ns
 
     def check_same(self, what: str, one: object, other: object) -> None:
+        """Count one compared decision, and record it under the label `what` if the values
+        differ.
+        """
         self.decisions += 1
         if one != other:
             self.differences.append(f"{what}: {self.one} {one}, {self.other} {other}")
 
 
 def compare_outcomes(one: Outcome, other: Outcome) -> ParityResult:
-    """Predictions, hops and refusals of packets; status, holders, epochs and codes of jobs."""
+    """Compare the outcomes of one scenario under two drivers.
+
+    The comparison covers each packet's predicted path, actual path and loss code, each letter's
+    state, each job's status and code, and each shard's holder, phase and epoch.
+    """
     found = ParityResult(one.driver, other.driver)
     found.check_same(
         "counts", (len(one.packets), len(one.jobs)), (len(other.packets), len(other.jobs))
@@ -79,7 +96,7 @@ def compare_outcomes(one: Outcome, other: Outcome) -> ParityResult:
 
 
 def percentile(ordered: Sequence[Duration], percent: int) -> Duration:
-    """Nearest rank; 0 of none."""
+    """Return the nearest-rank percentile of sorted durations, or 0 if there are none."""
     return ordered[max(0, -(-len(ordered) * percent // 100) - 1)] if ordered else 0
 
 

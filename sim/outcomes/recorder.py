@@ -1,7 +1,7 @@
-"""`OutcomeRecorder`: what becomes of every packet, letter and job while a mesh runs.
+"""`OutcomeRecorder`, which tracks the outcome of every packet, letter and job while a mesh runs.
 
-Drivers give it the effects of their nodes and read the outcomes from it at the end. The functions
-below it read nodes and hosts for the same purpose.
+Drivers pass it the effects of their nodes, and read the outcomes from it at the end. The module's
+functions read the state of nodes and hosts to complete those outcomes.
 """
 
 from __future__ import annotations
@@ -36,15 +36,20 @@ from sim.engine.host import Host
 from sim.outcomes.outcome import JobEvent, JobOutcome, LetterOutcome, PacketOutcome, ShardOutcome
 
 STEPS_MAX = 100_000
+"""Maximum number of progress reports that are recorded for one job."""
 
 PONG = "~"
-"""Ends the name of the packet that answers a ping (meshd/forwarding/echo.py)."""
+"""The suffix that turns a ping's packet id into the id of its reply (meshd/forwarding/echo.py)."""
 
 NameOf: TypeAlias = Callable[[NodeId], str]
 
 
 class OutcomeRecorder:
-    """`record` takes every effect; each packet, letter and job that was registered is kept."""
+    """Tracks the outcomes of packets, letters and jobs by observing the effects of all nodes.
+
+    A driver registers each item in `sent`, `letters` or `jobs`, and passes every effect to
+    `record`.
+    """
 
     def __init__(self, name_of: NameOf) -> None:
         self._name_of = name_of
@@ -52,22 +57,25 @@ class OutcomeRecorder:
         self.jobs: dict[JobId, JobLog] = {}
         self.letters: dict[PacketId, LetterOutcome] = {}
         self.kept_letters: set[PacketId] = set()
-        """Letters on the disks of their senders: from then on they must arrive or expire."""
+        """Letters that their senders have stored on disk, and which must now arrive or expire."""
         self.lives: list[tuple[Instant, str, str]] = []
-        """Each "kill" and "restart", with the name of its node."""
+        """The log of crashes and restarts, as (time, "kill" or "restart", node name)."""
         self.notes: Counter[str] = Counter()
         self.swallowed: set[PacketId] = set()
-        """Packets dropped by black holes."""
+        """Packets that a black-hole node accepted and dropped."""
         self.died: set[PacketId] = set()
-        """Packets of which a copy was in custody of a node that was killed."""
+        """Packets that were in the custody of a node when that node was killed."""
         self.falsified: set[JobId] = set()
-        """Jobs with a shard that has put out a wrong result."""
+        """Jobs in which at least one shard has produced a wrong result."""
         self.failures: tuple[str, ...] = ()
-        """How a routing rule of the user failed first, if it did."""
+        """The first error message of a user-written routing rule; empty if it never failed."""
         self.repeated = 0
-        """Packets delivered again: 0 unless a destination has forgotten them."""
+        """Number of duplicate deliveries, which is 0 unless a destination has forgotten a
+        packet.
+        """
 
     def record(self, effect: Effect | Event, now: Instant) -> None:
+        """Update the outcomes from one effect that a node produced at time `now`."""
         match effect:
             case PayloadArrived():
                 self._arrived(effect, now)
@@ -88,7 +96,7 @@ class OutcomeRecorder:
                 self.letters[letter].settled_at = now
 
     def on_packet_sent(self, frame: bytes, queued_ns: Duration, sending_ns: Duration) -> None:
-        """A frame with a packet leaves on a link."""
+        """Add one hop's queueing and serialisation delay to the packet that a frame carries."""
         if not self.sent:
             return
         packet = protocols.LINK.decode(frame)
@@ -96,7 +104,7 @@ class OutcomeRecorder:
         self.on_packet_left(packet.id, queued_ns, sending_ns)
 
     def on_packet_left(self, packet: PacketId, queued: Duration, sending: Duration) -> None:
-        """`on_packet_sent`, by the packet's id."""
+        """Add one hop's queueing and serialisation delay to the packet with this id."""
         sent = self.sent.get(PacketId(packet.removesuffix(PONG)))
         if sent is not None and sent.arrived_at is None:
             sent.queued_ns = (sent.queued_ns or 0) + queued
@@ -130,7 +138,7 @@ class OutcomeRecorder:
             log.ended_at = now
 
     def on_node_killed(self, custody: Iterable[PacketId]) -> None:
-        """A node is killed, with these packets in custody."""
+        """Record that a node was killed while it had these packets in custody."""
         self.died.update(PacketId(packet.removesuffix(PONG)) for packet in custody)
 
     # --- outcomes so far ------------------------------------------------------------------------
@@ -139,29 +147,32 @@ class OutcomeRecorder:
         return [sent for sent in self.sent.values() if sent.arrived_at is not None]
 
     def lost(self) -> Counter[str]:
-        """How many packets were never delivered, by the code of their end."""
+        """Count the packets that were dropped and never delivered, by error code."""
         return Counter(sent.lost for sent in self.missing() if sent.lost)
 
     def missing(self) -> list[PacketOutcome]:
+        """Return the packets that have not arrived, whether they are lost or still in transit."""
         return [sent for sent in self.sent.values() if sent.arrived_at is None]
 
 
 @dataclass(slots=True)
 class JobLog:
+    """The recorder's log of one job: its submission and the reports that nodes made about it."""
+
     job: JobId
     node: NodeId
-    """The node that took the job."""
+    """The node at which the job was submitted."""
     at: Instant
     shards: int
     name: str = ""
     reports: Counter[str] = field(default_factory=Counter)
     steps: list[tuple[Instant, ReportJob]] = field(default_factory=list)
-    """The first STEPS_MAX reports, with their instants."""
+    """The job's first `STEPS_MAX` progress reports, each with its time."""
     ended_at: Instant | None = None
 
 
 def job_outcome(log: JobLog, view: JobView | None, name_of: NameOf) -> JobOutcome:
-    """What became of one job; `view` is its daemon's, None while that is down."""
+    """Build a job's outcome from its log and its daemon's `view`, which is None if that is down."""
     steps = tuple(
         JobEvent(at, r.what, r.shard, name_of(r.node) if r.node else "", r.code)
         for at, r in log.steps
@@ -171,7 +182,7 @@ def job_outcome(log: JobLog, view: JobView | None, name_of: NameOf) -> JobOutcom
 
 
 def with_job_view(outcome: JobOutcome, view: JobView, name_of: NameOf) -> JobOutcome:
-    """The same job in its present state."""
+    """Return a job's outcome with its status and shards updated from a daemon's current view."""
     shards = tuple(
         ShardOutcome(
             shard.index,
@@ -200,18 +211,21 @@ def _energy(signed: SignedReceipt | None) -> tuple[float | None, float | None]:
 
 
 def job_view(hosts: Iterable[Host], job: JobId) -> JobView | None:
-    """The job as its leader sees it now, or else as one of its guardians does."""
+    """Return a job's state at its leader, or else at a replica; None if no running node has it."""
     schedulers = [host.node.scheduler for host in hosts if host.node]
     led = [view for s in schedulers if (view := s.coordinator.find(job))]
     kept = [view for s in schedulers if (view := s.replicator.find(job))] if not led else []
-    # Of two that lead, one is cut off, and cannot end it.
+    # With two leaders, one is partitioned and cannot end the job, so prefer a view that has ended.
     return min(led or kept, key=lambda view: view.row.status is JobStatus.RUNNING, default=None)
 
 
 def predicted_arrival(
     router: Router, source: NodeId, destination: NodeId, port: str, now: Instant
 ) -> tuple[Instant | None, tuple[NodeId, ...]]:
-    """When and by which path the source's router expects a packet; a ping is expected back."""
+    """Return the arrival time and path that a router predicts for a packet, or `(None, ())`.
+
+    For a ping, the time is that of the reply's arrival and the path is the outbound one.
+    """
     path = last = router.predict(source, destination, now)
     if path is not None and port == "ping":
         last = router.predict(destination, source, path.arrive)
@@ -219,15 +233,15 @@ def predicted_arrival(
 
 
 def packets_held_by(node: Node) -> tuple[PacketId, ...]:
-    """The packets a node has in custody."""
+    """Return the ids of the packets that a running node has in custody."""
     return tuple(custody.packet.id for custody in node.forwarder.view())
 
 
 def packets_held_on(rows: Mapping[str, bytes]) -> tuple[PacketId, ...]:
-    """The packets that a node would have in custody if it started from these rows."""
+    """Return the ids of the packets that a node would restore from these database rows."""
     return tuple(packet.id for packet in restore_packets(rows.items()))
 
 
 def packets_held_at(host: Host) -> tuple[PacketId, ...]:
-    """The packets in custody of a node that is up, or on the disk of one that is down."""
+    """Return the ids of the packets in a host's custody, read from its disk if its node is down."""
     return packets_held_by(host.node) if host.node else packets_held_on(host.rows)

@@ -1,4 +1,4 @@
-"""Result: what one run says: its figures, and whether what was expected came true."""
+"""The summary of one run: its metrics, and whether its expectations were met."""
 
 from __future__ import annotations
 
@@ -11,11 +11,14 @@ from sim.outcomes.outcome import LATENESS_COUNTER, Outcome
 from sim.scenario.schema import Expectation, Scenario
 
 LATENESS_MAX_MS = 1_000.0
-"""What is not met by a run that was later than this may be the computer's doing."""
+"""Lag behind real time above which an overloaded computer may explain unmet expectations."""
 
 
 class RunResult(msgspec.Struct, frozen=True):
-    """Everything `meshsim run` says. Only what names the wall depends on the machine."""
+    """The summary of a run that `meshsim run` prints.
+
+    With a deterministic driver, only `wall_seconds` depends on the machine.
+    """
 
     scenario: str
     driver: str
@@ -25,35 +28,44 @@ class RunResult(msgspec.Struct, frozen=True):
     sim_seconds: float
     wall_seconds: float
     metrics: dict[str, float]
-    """By name; null where there was nothing to measure."""
+    """The value of each metric by name; NaN (null in JSON) if there was nothing to measure."""
     lost: dict[str, int]
-    """Packets that were given up, by code."""
+    """Number of packets that were dropped, by error code."""
     timeline: tuple[tuple[float, str, tuple[str, ...]], ...]
-    """(seconds after the start, what was done, to whom)."""
+    """The actions performed, as (seconds after the start, action name, affected nodes)."""
     expectations: tuple[Expectation, ...]
     broken: tuple[str, ...]
     measured: tuple[str, ...] = ()
-    """Which of the metrics are the script's own."""
+    """Names of the entries in `metrics` that the experiment's script recorded."""
     mode: str = "full"
 
     @property
     def met(self) -> bool:
+        """Whether the run passed: all expectations were met, and no claim failed."""
         return not self.broken and all(item.met for item in self.expectations)
 
 
 def lateness_warning(result: RunResult) -> str:
-    """Why what was not met says nothing of the mesh; "" where it does."""
+    """Return a warning if a failed run lagged so far behind real time that it proves nothing.
+
+    The result is "" if the run passed or kept up with real time.
+    """
     late_ms = result.metrics.get(LATENESS_COUNTER, 0.0)
     if result.met or late_ms <= LATENESS_MAX_MS:
         return ""
     return (
-        f"this computer was {late_ms / 1_000:.1f} s late at worst, so what was not met may be its"
-        " doing. Try a lower --speed, more --processes, or --driver full, which needs no real time"
+        f"this computer ran up to {late_ms / 1_000:.1f} s late, which may explain the unmet"
+        " expectations. Try a lower --speed, more --processes, or --driver full, which uses"
+        " simulated time"
     )
 
 
 def summarize_run(scenario: Scenario, outcome: Outcome, wall_seconds: float) -> RunResult:
-    """The figures of a run that is over. Raises ScenarioError for an unknown metric."""
+    """Compute the metrics of a finished run, and evaluate the scenario's expectations.
+
+    Raises:
+        ScenarioError: If an expectation names an unknown metric.
+    """
     lost: dict[str, int] = {}
     for packet in sorted(outcome.packets, key=lambda packet: packet.lost):
         if packet.lost and packet.arrived_at is None:
@@ -79,12 +91,12 @@ def summarize_run(scenario: Scenario, outcome: Outcome, wall_seconds: float) -> 
 
 
 def summarize_failed_run(scenario: Scenario, outcome: Outcome, wall_seconds: float) -> RunResult:
-    """The figures of a run whose script has failed: nothing is expected of it."""
+    """Summarise a run whose script has failed, without evaluating the scenario's expectations."""
     return summarize_run(msgspec.structs.replace(scenario, expect={}), outcome, wall_seconds)
 
 
 def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
-    """The figures for people, as (what, how much)."""
+    """Format a run's summary for the terminal, as rows of (label, value)."""
     got = result.metrics
     lost = ", ".join(f"{count} {code}" for code, count in result.lost.items()) or "none"
     events = got.get("events", 0.0)
@@ -113,7 +125,7 @@ def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
     ]
     if LATENESS_COUNTER in outcome.counters:
         late = f"at worst {outcome.counters[LATENESS_COUNTER]:.1f} ms"
-        rows.append(("behind real time", f"{late}: what this computer did not keep up with"))
+        rows.append(("behind real time", f"{late}, when this computer could not keep up"))
     for at, what, nodes in result.timeline:
         rows.append((f"at {at:g} s", f"{what} {_few(nodes)}"))
     hashed = "trace" if result.mode == "full" else "fates"

@@ -1,8 +1,8 @@
-"""Samples: figures of nodes and links at one instant, for metrics over time.
+"""Periodic measurements of nodes and links, from which metrics over time are computed.
 
-`samples_of` makes them of a `Census`. `NodeCensus` takes that of nodes in this process;
-`census_of` joins the `NodeSnapshot`s of several. `TrafficSampler` and `link_totals` read the links
-of a simulator.
+`samples_of` turns a `Census` into samples. `NodeCensus` takes the census of the nodes in this
+process, and `census_of` combines `NodeSnapshot`s from several processes. `TrafficSampler` and
+`link_totals` measure the traffic on a simulator's links.
 """
 
 from __future__ import annotations
@@ -24,36 +24,41 @@ from sim.outcomes.outcome import Sample
 from sim.outcomes.recorder import packets_held_by
 
 _NOBODY: frozenset[NodeId] = frozenset()
+"""The empty set of nodes, shared to avoid an allocation for each node in a census."""
 
 
 class Census(NamedTuple):
-    """The living nodes of a mesh at one instant. Tables are by name; counts leave out zeros."""
+    """Statistics of a mesh's running nodes at one instant.
+
+    The mappings are keyed by node name, and omit nodes whose count is zero.
+    """
 
     alive: int
     links_planned: int
     links_up: int
     known_share: float
     held: Mapping[str, int]
+    """Number of packets in each node's custody."""
     shards: Mapping[str, int]
     supplies: Mapping[str, tuple[float, float]]
-    """Of nodes on solar power: the share of the battery, and kelvins."""
+    """State of charge (0 to 1) and temperature in kelvins of each solar-powered node."""
 
 
 class NodeSnapshot(msgspec.Struct, frozen=True):
-    """One living node at one instant."""
+    """The state of one running node at one instant, as far as a `Census` needs it."""
 
     name: str
     node: NodeId
     packets_held: tuple[PacketId, ...]
-    """In custody."""
+    """Ids of the packets in this node's custody."""
     linked: frozenset[str]
-    """Of the nodes that the plan links it to now: those with a ready link at this end."""
+    """Names of the neighbours planned for this instant to which this node has a ready link."""
     unknown_nodes: frozenset[NodeId]
-    """Nodes, living or not, that it has not heard of."""
+    """The nodes of the mesh, running or not, that this node has not heard of."""
     shards: int
-    """How many it holds."""
+    """Number of shards whose lease this node holds."""
     charge: float | None = None
-    """Share of its battery; None on mains power."""
+    """State of charge of the node's battery, from 0 to 1; None on mains power."""
     temperature_k: float = 0.0
 
 
@@ -63,7 +68,11 @@ def snapshot_nodes(
     ids: Mapping[str, NodeId],
     now: Instant,
 ) -> Iterator[NodeSnapshot]:
-    """Snapshots of nodes, by name. `ids` are those of all nodes of the mesh, wherever they run."""
+    """Yield a snapshot of each node in `nodes`, which is keyed by name.
+
+    Args:
+        ids: The ids of all nodes of the mesh by name, including those in other processes.
+    """
     linked: dict[str, list[str]] = {name: [] for name in nodes}
     names = plan.names if plan is not None else ()
     for a, b in plan.open_at(now) if plan is not None else ():
@@ -94,7 +103,7 @@ def _supply(node: Node, now: Instant) -> dict[str, float]:
 
 
 def census_of(snapshots: Sequence[NodeSnapshot], plan: ContactPlan | None, now: Instant) -> Census:
-    """From the snapshots of all living nodes."""
+    """Combine the snapshots of all running nodes into a census of the mesh."""
     return Census(
         len(snapshots),
         *count_links({snapshot.name: snapshot for snapshot in snapshots}, plan, now),
@@ -110,9 +119,9 @@ def census_of(snapshots: Sequence[NodeSnapshot], plan: ContactPlan | None, now: 
 
 
 class NodeCensus:
-    """Counts the nodes of hosts, in a time that grows with the nodes and links, not their square.
+    """Takes the census of simulated hosts directly, in time linear in their nodes and links.
 
-    Without `has_work` no node is asked for shards and batteries.
+    If `has_work` is false, shards and batteries are not read.
     """
 
     def __init__(self, hosts: Sequence[Host], plan: ContactPlan | None, *, has_work: bool) -> None:
@@ -165,13 +174,19 @@ class NodeCensus:
 
 
 def samples_of(census: Census, now: Instant) -> Iterator[Sample]:
-    """Samples of a mesh.
+    """Yield the samples of a census.
 
-    `alive`; `links_up` beside `links_planned` (both ends alive); packets `held` by all nodes, and
-    the most by one (`held_max`); `known_share`: of all pairs of living nodes, those where the first
-    has heard of the second; `shards_held`. `held` and `shards_held` are also given by node, where
-    they are not 0. Nodes on solar power have a `charge_share` and a `temperature_c`, with the least
-    and the most of all.
+    The mesh-wide samples are:
+
+    - `alive`: the number of running nodes
+    - `links_planned`, `links_up`: the links planned between running nodes, and those that are up
+    - `held`, `held_max`: the packets in custody, in total and at the fullest node
+    - `known_share`: the fraction of ordered pairs of running nodes in which one knows the other
+    - `shards_held`: the shards leased to nodes
+    - `charge_share_least`, `temperature_c_most`: the extremes among solar-powered nodes
+
+    `held` and `shards_held` are also given for each node where they are not 0. Each solar-powered
+    node has a `charge_share` and a `temperature_c`.
     """
     yield Sample(now, "alive", "", census.alive)
     yield Sample(now, "links_planned", "", census.links_planned)
@@ -194,7 +209,7 @@ def samples_of(census: Census, now: Instant) -> Iterator[Sample]:
 def count_links(
     snapshots: Mapping[str, NodeSnapshot], plan: ContactPlan | None, now: Instant
 ) -> tuple[int, int]:
-    """Links planned now between living nodes, and how many of them are ready at both ends."""
+    """Count the links planned now between running nodes, and those of them ready at both ends."""
     if plan is None:
         return 0, 0
     planned = up = 0
@@ -209,7 +224,11 @@ def count_links(
 
 
 def known_share(unknown: Mapping[NodeId, frozenset[NodeId]]) -> float:
-    """How many of the living nodes each knows on average, from 0 to 1, by those that each lacks."""
+    """Return the mean fraction of the other running nodes that a running node knows, from 0 to 1.
+
+    Args:
+        unknown: For each running node, the nodes that it has not heard of.
+    """
     alive = frozenset(unknown)
     pairs = len(unknown) * (len(unknown) - 1)
     if not pairs:
@@ -218,17 +237,18 @@ def known_share(unknown: Mapping[NodeId, frozenset[NodeId]]) -> float:
 
 
 class TrafficSampler:
-    """Remembers the bytes sent in each direction of every link at the last sample."""
+    """Measures throughput and link utilisation from the bytes sent since the previous sample."""
 
     def __init__(self, start: Instant) -> None:
         self._at = start
         self._left: dict[LinkId, tuple[float, float]] = {}
 
     def sample(self, links: Iterable[Link], now: Instant) -> Iterator[Sample]:
-        """`traffic_bytes_s` of the whole mesh since the last sample, and `link_utilisation_mean`
-        and `_worst`: the share of its capacity that the fuller direction of each link has used.
+        """Yield the mesh's throughput and link utilisation since the previous sample.
 
-        A link counts while its channel is open. Frames that wait in an outbox are not sent yet.
+        The samples are `traffic_bytes_s`, `link_utilisation_mean` and `link_utilisation_worst`. A
+        link's utilisation is the fraction of its capacity that its busier direction has used, and
+        only links whose channel is open count. Frames still in a send buffer do not count as sent.
         """
         since = self._at
         span_s = (now - self._at) / SECOND
@@ -244,7 +264,7 @@ class TrafficSampler:
             is_open = finish is None or now < finish
             open_count += is_open
             if out.free_at < since and back.free_at < since and link.id in self._left:
-                continue  # as most links of a large mesh are: idle
+                continue  # skip idle links, which are the majority in a large mesh
             left = (link.sent_bytes(0, now), link.sent_bytes(1, now))
             before = self._left.get(link.id, (0.0, 0.0))
             sent = (left[0] - before[0], left[1] - before[1])
@@ -261,7 +281,10 @@ class TrafficSampler:
 def link_totals(
     links: Iterable[Link], name: Callable[[int], str], now: Instant
 ) -> Iterator[Sample]:
-    """`link_bytes` of every pair that had a link: carried in both directions, the busiest first."""
+    """Yield a `link_bytes` sample for each pair of nodes that ever had a link, the busiest first.
+
+    The value is the total of both directions. `name` maps a host index to its node name.
+    """
     total: dict[tuple[str, str], float] = {}
     for link in links:
         a, b = sorted(map(name, link.ends))

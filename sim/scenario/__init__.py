@@ -1,6 +1,7 @@
-"""What is asked of a mesh, as data, the same for every driver.
+"""Scenarios: descriptions of a simulated mesh, its workload and its faults, for any driver.
 
-A TOML file becomes a `Scenario` (files.py, schema.py, actions.py), with `--set` another one
-(overrides.py). `build_topology` (topology.py) predicts its nodes, contacts and cables, and
-`schedule_of` (schedule.py) puts each action, for named nodes, at its instant.
+A TOML file is parsed into a `Scenario` (files.py, schema.py, actions.py), and `--set` overrides its
+values (overrides.py). `build_topology` (topology.py) computes the scenario's nodes, contacts and
+cables. `schedule_of` (schedule.py) expands its workload and timeline into a list of timed actions
+on named nodes.
 """

@@ -1,4 +1,8 @@
-"""Everything that a timeline can do, one record each. Fields are TOML keys, and `do` is the tag."""
+"""The actions that a scenario's timeline can contain: workload, faults and recovery.
+
+Each action is one struct. Its fields are the TOML keys of a `[[timeline]]` entry, and the key `do`
+selects the struct.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from protocols.bounds import LETTER_BYTES_MAX
 from protocols.jobspec import VERIFY
 
 NodeSelector: TypeAlias = str | tuple[str, ...]
-"""Nodes by name or pattern (`iridium-4-*`), one or several."""
+"""One or several node names or wildcard patterns, such as `iridium-4-*`."""
 
 Fraction: TypeAlias = Annotated[float, Meta(ge=0, le=1)]
 PayloadSize: TypeAlias = Annotated[int, Meta(ge=0, le=196_608)]
@@ -23,35 +27,38 @@ Positive: TypeAlias = Annotated[float, Meta(gt=0)]
 class _Action(
     msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, tag_field="do"
 ):
-    """An action at one instant, `at` after the start."""
+    """Base class of all timeline actions."""
 
     at: str = "0s"
+    """Time of the action, as a duration after the start of the scenario."""
 
 
 class _NodeAction(_Action, frozen=True, kw_only=True):
-    """An action on nodes."""
+    """Base class of the actions that apply to selected nodes."""
 
     nodes: NodeSelector
 
 
 class _TemporaryNodeAction(_NodeAction, frozen=True, kw_only=True):
-    """An action on nodes that ends after `for`; "" is never."""
+    """Base class of the node faults that can end automatically after a given duration."""
 
     lasting: str = msgspec.field(name="for", default="")
+    """Duration of the fault (TOML key `for`). If empty, the fault does not end by itself."""
 
 
 class Send(_Action, frozen=True, kw_only=True, tag="send"):
-    """Send a packet."""
+    """An action that sends one packet from one node to another."""
 
     source: str = msgspec.field(name="from")
     destination: str = msgspec.field(name="to")
     size_bytes: PayloadSize = 256
     lifetime: str = "60s"
     durable: bool = False
+    """Whether each relay writes the packet to disk before it acknowledges it."""
 
 
 class Ping(_Action, frozen=True, kw_only=True, tag="ping"):
-    """Send a packet that is answered. It has arrived when its answer has."""
+    """An action that sends an echo request, which counts as arrived when the reply is back."""
 
     source: str = msgspec.field(name="from")
     destination: str = msgspec.field(name="to")
@@ -60,20 +67,24 @@ class Ping(_Action, frozen=True, kw_only=True, tag="ping"):
 
 
 class Post(_Action, frozen=True, kw_only=True, tag="post"):
-    """Send a letter: it is sent again until it arrives or expires."""
+    """An action that sends a letter: a message that is retransmitted until it arrives or
+    expires.
+    """
 
     source: str = msgspec.field(name="from")
     destination: str = msgspec.field(name="to")
     size_bytes: LetterSize = 256
     stream: str = ""
+    """Name of the stream whose letters are delivered in order; empty for no ordering."""
     lifetime: str = "1h"
 
 
 class Submit(_Action, frozen=True, kw_only=True, tag="submit"):
-    """A job of equal shards, submitted at `from`; results go to `to`.
+    """An action that submits a job of equal shards at node `from`, with results sent to node `to`.
 
-    It has `stages` rows of `shards`. A shard of a later row takes the output of the same shard in
-    the row before. With `gather` one more shard takes all outputs of the last row.
+    The job has `stages` stages of `shards` shards each. A shard of a later stage takes as input the
+    output of the shard at the same position in the previous stage. With `gather`, one additional
+    shard takes all outputs of the last stage.
     """
 
     shards: Annotated[int, Meta(ge=1, le=10_000)]
@@ -81,24 +92,29 @@ class Submit(_Action, frozen=True, kw_only=True, tag="submit"):
     sink: str = msgspec.field(name="to")
     name: str = "job"
     estimate_s: Positive = 10.0
-    """Run time of a shard on a node of speed 1."""
+    """Run time of one shard on a node of speed 1, in seconds."""
     deadline_s: Positive = 600.0
     model_bytes: FileSize = 100_000
     input_bytes: FileSize = 10_000
     stages: Annotated[int, Meta(ge=1, le=64)] = 1
     gather: bool = False
     verify: Annotated[str, Meta(pattern=VERIFY)] = "none"
-    """How results are checked: none, dup, spot:0.1, vote:3."""
+    """Policy for verifying results by redundant execution: none, dup, spot:0.1 or vote:3."""
     checkpoint_s: Annotated[float, Meta(ge=0)] = 0.0
-    """How often its shards save their state; 0: never."""
+    """Interval between a shard's checkpoints, in seconds; 0 disables checkpoints."""
 
     @property
     def shards_in_all(self) -> int:
+        """Total number of shards in all stages, including the gather shard."""
         return self.shards * self.stages + self.gather
 
 
 class Serve(_Action, frozen=True, kw_only=True, tag="serve"):
-    """A service of the node `from`. Each of its `turns` computes the next state from the last."""
+    """An action that starts a stateful service, managed by the node `from`.
+
+    The service runs `turns` times, at the interval `every`. Each turn computes the next state from
+    the previous one.
+    """
 
     source: str = msgspec.field(name="from")
     name: str = "service"
@@ -109,55 +125,64 @@ class Serve(_Action, frozen=True, kw_only=True, tag="serve"):
 
 
 class Start(_NodeAction, frozen=True, kw_only=True, tag="start"):
-    """Start nodes that were `node.asleep`."""
+    """An action that starts nodes which the scenario lists in `node.asleep`."""
 
 
 class Kill(_TemporaryNodeAction, frozen=True, kw_only=True, tag="kill"):
-    """Nodes crash, and lose what is not on disk. `holder`: the node that holds the most unfinished
-    shards then. With `for` they restart after that time. `torn`: some of the commits under way are
-    on disk all the same."""
+    """A fault that crashes nodes, which lose all state that is not on disk.
+
+    With `for`, the nodes restart after that duration. The special node name `holder` selects the
+    node that holds the most unfinished shards at the time of the action.
+    """
 
     torn: bool = False
+    """Whether a random number of the commits in progress reach the disk despite the crash."""
 
     def undo(self) -> Restart:
         return Restart(nodes=self.nodes)
 
 
 class Restart(_NodeAction, frozen=True, kw_only=True, tag="restart"):
-    """Crashed nodes restart from their disks. `holder`: the node killed last."""
+    """An action that restarts crashed nodes from the state on their disks.
+
+    The special node name `holder` selects the nodes of the most recent `kill`.
+    """
 
 
 class Partition(_TemporaryNodeAction, frozen=True, kw_only=True, tag="partition"):
-    """Frames between these nodes and the rest are lost, without notice. `one_way`: only frames from
-    these nodes."""
+    """A fault that silently drops all frames between the selected nodes and the other nodes."""
 
     one_way: bool = False
+    """Whether only the frames sent by the selected nodes are dropped."""
 
     def undo(self) -> Heal:
         return Heal()
 
 
 class Heal(_Action, frozen=True, kw_only=True, tag="heal"):
-    """Every partition, outage and cut ends."""
+    """An action that ends every partition, outage and cut."""
 
 
 class Outage(_TemporaryNodeAction, frozen=True, kw_only=True, tag="outage"):
-    """Each of these nodes is cut off from all others: weather at a station, a lost attitude."""
+    """A fault that isolates each selected node from all other nodes.
+
+    This models bad weather at a ground station, or a satellite's loss of attitude control.
+    """
 
     def undo(self) -> Restore:
         return Restore(nodes=self.nodes)
 
 
 class Restore(_NodeAction, frozen=True, kw_only=True, tag="restore"):
-    """The outage of these nodes ends."""
+    """An action that ends the outage of the selected nodes."""
 
 
 class Cut(_Action, frozen=True, kw_only=True, tag="cut"):
-    """Frames between two nodes are lost: a terminal lost its pointing. `one_way`: only frames from
-    the first."""
+    """A fault that drops all frames between two nodes, as when a laser terminal loses pointing."""
 
     between: tuple[str, str]
     one_way: bool = False
+    """Whether only the frames sent by the first node are dropped."""
     lasting: str = msgspec.field(name="for", default="")
 
     def undo(self) -> Mend:
@@ -165,65 +190,73 @@ class Cut(_Action, frozen=True, kw_only=True, tag="cut"):
 
 
 class Mend(_Action, frozen=True, kw_only=True, tag="mend"):
-    """The cut between two nodes ends."""
+    """An action that ends the cut between two nodes."""
 
     between: tuple[str, str]
 
 
 class Disturb(_TemporaryNodeAction, frozen=True, kw_only=True, tag="disturb"):
-    """Impair the links of these nodes. Shares are of frames."""
+    """A fault that impairs the links of the selected nodes, similar to Linux's netem."""
 
     loss: Fraction = 0.0
+    """Fraction of frames that are lost."""
     burst: Fraction = 0.0
-    """Share of frames that begin a second in which all frames are lost."""
+    """Fraction of frames that start a one-second burst in which all frames are lost."""
     duplicate: Fraction = 0.0
+    """Fraction of frames that are delivered twice."""
     reorder: Fraction = 0.0
-    """Share of frames that are late, so that others overtake them."""
+    """Fraction of frames that are delayed, so that later frames overtake them."""
     corrupt: Fraction = 0.0
-    """Share of frames whose bits change. The cipher detects it, and the link ends."""
+    """Fraction of frames with bit errors. The cipher detects them, and the link closes."""
     replay: Fraction = 0.0
-    """Share of frames that are followed by an old frame."""
+    """Fraction of frames that are followed by a replay of an old frame."""
     delay: str = "0ms"
-    """Added to the light time."""
+    """Extra delay of each frame, added to the link's propagation delay."""
     rate: Fraction = 1.0
-    """Share of the bandwidth that is left."""
+    """Fraction of the link's bandwidth that remains available."""
     outbox_bytes: Annotated[int, Meta(ge=0)] = 0
-    """Capacity of a link's outbox; 0: as usual."""
+    """Capacity of a link's send buffer in bytes; 0 keeps the default capacity."""
 
     def undo(self) -> Calm:
         return Calm(nodes=self.nodes)
 
 
 class Calm(_NodeAction, frozen=True, kw_only=True, tag="calm"):
-    """End the impairments of links at these nodes."""
+    """An action that ends the link impairments that `disturb` set on the selected nodes."""
 
 
 class Pause(_TemporaryNodeAction, frozen=True, kw_only=True, tag="pause"):
-    """These nodes stop. Events wait, and are handled together when the nodes resume."""
+    """A fault that freezes nodes. Their events are queued, and handled together on `resume`."""
 
     def undo(self) -> Resume:
         return Resume(nodes=self.nodes)
 
 
 class Slow(_TemporaryNodeAction, frozen=True, kw_only=True, tag="slow"):
-    """These nodes handle every event `lag` later, and run shards at `speed` times their own."""
+    """A fault that slows nodes down: they handle events late, and may run shards more slowly."""
 
     lag: str = "100ms"
+    """Delay with which the nodes handle every event."""
     speed: Positive = 1.0
+    """Factor by which the speed of the nodes' shards is multiplied."""
 
     def undo(self) -> Resume:
         return Resume(nodes=self.nodes)
 
 
 class Resume(_NodeAction, frozen=True, kw_only=True, tag="resume"):
-    """End `pause` and `slow`."""
+    """An action that ends the `pause` and `slow` faults of the selected nodes."""
 
 
 class Skew(_TemporaryNodeAction, frozen=True, kw_only=True, tag="skew"):
-    """The clocks of these nodes are off by `by` ("-5s" is behind), and drift. The time that a node
-    reads never goes back: it stands still until the clock has caught up."""
+    """A fault that gives the clocks of the selected nodes an offset and a drift.
+
+    The time that a node reads stays monotonic: a clock that is set back stands still until it has
+    caught up with its last reading.
+    """
 
     by: str
+    """Offset from the true time, as a duration. With "-5s" the clocks are 5 s behind."""
     drift_ppm: float = 0.0
 
     def undo(self) -> Skew:
@@ -231,27 +264,32 @@ class Skew(_TemporaryNodeAction, frozen=True, kw_only=True, tag="skew"):
 
 
 class FailCommit(_NodeAction, frozen=True, kw_only=True, tag="fail-commit"):
-    """The next commit of these nodes fails, and its rows may be on disk or not. The daemon stops,
-    and restarts a second later."""
+    """A fault that makes the next database commit of each selected node fail.
+
+    The commit's rows may or may not reach the disk. The daemon stops, and restarts a second later.
+    """
 
 
 class FillDisk(_TemporaryNodeAction, frozen=True, kw_only=True, tag="fill-disk"):
-    """The disks of these nodes have no room for blobs."""
+    """A fault that fills the disks of the selected nodes, so that they cannot store blobs."""
 
     def undo(self) -> ClearDisk:
         return ClearDisk(nodes=self.nodes)
 
 
 class ClearDisk(_NodeAction, frozen=True, kw_only=True, tag="clear-disk"):
-    """The disks of these nodes have room for blobs again."""
+    """An action that ends a `fill-disk` fault, so that the nodes can store blobs again."""
 
 
 class Backup(_NodeAction, frozen=True, kw_only=True, tag="backup"):
-    """Copy the databases of these nodes, for `rollback`."""
+    """An action that copies the databases of the selected nodes, for a later `rollback`."""
 
 
 class Rollback(_TemporaryNodeAction, frozen=True, kw_only=True, tag="rollback"):
-    """These nodes crash, and restart from their last backup, or from empty disks."""
+    """A fault that crashes nodes and restarts them from their last database backup.
+
+    A node that has no backup restarts with an empty database.
+    """
 
     lasting: str = msgspec.field(name="for", default="1s")
 
@@ -260,23 +298,24 @@ class Rollback(_TemporaryNodeAction, frozen=True, kw_only=True, tag="rollback"):
 
 
 class Swallow(_TemporaryNodeAction, frozen=True, kw_only=True, tag="swallow"):
-    """These nodes accept packets for others and drop them: black holes."""
+    """A fault that turns nodes into black holes: they accept packets to relay, and drop them."""
 
     def undo(self) -> Behave:
         return Behave(nodes=self.nodes)
 
 
 class Falsify(_TemporaryNodeAction, frozen=True, kw_only=True, tag="falsify"):
-    """Shards have wrong results at these nodes: each its own, or `together` all the same."""
+    """A Byzantine fault that makes the shards on the selected nodes return wrong results."""
 
     together: bool = False
+    """Whether the nodes collude on the same wrong result, instead of each returning its own."""
 
     def undo(self) -> Behave:
         return Behave(nodes=self.nodes)
 
 
 class Behave(_NodeAction, frozen=True, kw_only=True, tag="behave"):
-    """These nodes are honest again."""
+    """An action that ends the `swallow` and `falsify` faults of the selected nodes."""
 
 
 RecordLie: TypeAlias = Literal["forged", "stale", "future", "equivocal", "poisoned"]
@@ -287,34 +326,39 @@ IdentityLie: TypeAlias = Literal["impostor", "two-tongued"]
 
 
 class Tell(_NodeAction, frozen=True, kw_only=True, tag="tell"):
-    """These nodes send false statements to their neighbours.
+    """A Byzantine fault that makes the selected nodes send false messages to their neighbours.
 
-    - `forged`: a record in the name of another node
-    - `stale`, `future`: an old record of another node, or a record from an hour ahead
-    - `equivocal`: two records with one sequence number
-    - `poisoned`: addresses that lead nowhere, and links to all nodes at no cost
-    - `impostor`: a packet in the name of another node
-    - `two-tongued`: a different record for each neighbour, with one sequence number, from a node
-      that does not exist
+    `lie` selects the message:
 
-    With operators:
+    - `forged`: a gossip record in the name of another node
+    - `stale`, `future`: an old record of another node, or a record dated an hour ahead
+    - `equivocal`: two different records with the same sequence number
+    - `poisoned`: unreachable addresses, and zero-cost links to all nodes
+    - `impostor`: a packet with another node as its source
+    - `two-tongued`: a different record for each neighbour, all with the same sequence number, from
+      a node that does not exist
 
-    - `uncertified`, `borrowed`: a new node without a certificate, or with that of another
-    - `expired`, `expired hello`: an expired certificate, in a record or in a hello
-    - `moved`: elements for another operator's satellite
-    - `impossible`: elements for our own satellite that lie under ground
-    - `revoking`: a revocation of all nodes
+    In a mesh whose nodes are certified by operators, there are also:
+
+    - `uncertified`, `borrowed`: a new node without a certificate, or with another node's
+    - `expired`, `expired hello`: an expired certificate, in a record or in the link handshake
+    - `moved`: orbital elements for another operator's satellite
+    - `impossible`: orbital elements that put one of the operator's own satellites underground
+    - `revoking`: a revocation of all nodes' certificates
     """
 
     lie: RecordLie | CredentialLie | IdentityLie
 
 
 class Recover(_Action, frozen=True, kw_only=True, tag="recover"):
-    """All faults end, and crashed nodes restart."""
+    """An action that ends all faults and restarts all crashed nodes."""
 
 
 class Settled(_Action, frozen=True, kw_only=True, tag="settled"):
-    """Check that the mesh has recovered: all nodes known, no packet held, all jobs done."""
+    """An action that checks that the mesh has recovered from its faults.
+
+    All nodes must know each other, no packet may still be in custody, and all jobs must be done.
+    """
 
 
 Action: TypeAlias = (
@@ -365,7 +409,7 @@ TemporaryAction: TypeAlias = (
     | Swallow
     | Falsify
 )
-"""Actions that end after `for`, by the action that `undo` returns."""
+"""The faults that accept `for`. Each is ended by the action that its `undo` method returns."""
 
 FaultAction: TypeAlias = TemporaryAction | FailCommit | Tell
-"""Actions that do harm; none is allowed after `liveness.at`."""
+"""All actions that inject a fault. A scenario may not have one at or after `liveness.at`."""

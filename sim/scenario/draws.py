@@ -1,6 +1,6 @@
-"""What a seed draws of a scenario: its start, the pairs of a flow, and the plane that fails.
+"""The parts of a scenario that the seed randomises: start time, station pairs and failing plane.
 
-Each draw has a stream of its own, so that asking for one more changes no other.
+Each choice uses its own random stream, so that adding one choice does not change the others.
 """
 
 from __future__ import annotations
@@ -19,16 +19,24 @@ from sim.scenario.schema import NodePair, Scenario
 from sim.scenario.topology import Topology
 
 DRAWN_PLANE = "drawn-plane"
-"""As `nodes`: all satellites of one orbital plane, the same one throughout a run."""
+"""A special value of `nodes` that selects all satellites of one random orbital plane.
+
+The plane is the same for all actions of a run.
+"""
 
 SEEDS_CHANGE_NOTHING = (
-    "all seeds have the same sky, pairs and faults, so intervals over them say nothing; have the "
-    f'seed draw the start (epoch_within), the pairs (drawn_pairs) or a plane ("{DRAWN_PLANE}")'
+    "all seeds have the same sky, pairs and faults, so confidence intervals over seeds are "
+    "meaningless; randomise the start time (epoch_within), the pairs (drawn_pairs) or the failing "
+    f'plane ("{DRAWN_PLANE}")'
 )
+"""The warning for a sweep whose scenario gives essentially the same run for every seed."""
 
 
 def with_drawn_epoch(scenario: Scenario, seed: int) -> Scenario:
-    """The scenario with the start that this seed gives it, and nothing of it left to draw."""
+    """Return the scenario with a random start time within `epoch_within`, chosen by the seed.
+
+    The result has `epoch_within` cleared, so a second call changes nothing.
+    """
     if not scenario.epoch_within:
         return scenario
     seconds = max(1, parse_duration(scenario.epoch_within) // SECOND)
@@ -37,10 +45,15 @@ def with_drawn_epoch(scenario: Scenario, seed: int) -> Scenario:
 
 
 def drawn_pairs(rng: Random, stations: Sequence[str], count: int, where: str) -> list[NodePair]:
-    """So many pairs, no two of the same stations. Raises ScenarioError if there are fewer."""
+    """Sample `count` pairs of stations, no two of which consist of the same two stations.
+
+    Raises:
+        ScenarioError: If the stations form fewer pairs. `where` is the scenario key to report.
+    """
     most = len(stations) * (len(stations) - 1) // 2
     if count > most:
-        raise ScenarioError(f"{len(stations)} stations make {most} pairs, not {count}", where)
+        message = f"cannot choose {count} pairs: {len(stations)} stations form only {most}"
+        raise ScenarioError(message, where)
     pairs: dict[frozenset[str], NodePair] = {}
     while len(pairs) < count:
         a, b = rng.sample(stations, 2)
@@ -49,7 +62,11 @@ def drawn_pairs(rng: Random, stations: Sequence[str], count: int, where: str) ->
 
 
 def drawn_plane(topology: Topology, seed: int, where: str) -> tuple[str, ...]:
-    """The nodes of one plane, of all planes that have any. Raises ScenarioError without planes."""
+    """Return the node names of one random orbital plane, among the planes that have nodes.
+
+    Raises:
+        ScenarioError: If the topology has no planes. `where` is the scenario key to report.
+    """
     sky = topology.sky
     running = frozenset(topology.names)
     planes = []
@@ -60,15 +77,19 @@ def drawn_plane(topology: Topology, seed: int, where: str) -> tuple[str, ...]:
             planes.append(tuple(name for name in names if name in running))
             first += shell.slots
     if not any(planes):
-        message = f"{DRAWN_PLANE} needs a `constellation`; else name the nodes, or give a pattern"
+        message = (
+            f"{DRAWN_PLANE} needs a `constellation`; without one, give node names or a pattern"
+        )
         raise ScenarioError(message, where)
     return random_stream(seed, "plane").choice([plane for plane in planes if plane])
 
 
 def do_seeds_matter(scenario: Scenario) -> bool:
-    """False where all seeds have the same sky, traffic and faults, and no jobs or script.
+    """Return whether different seeds give substantially different runs of the scenario.
 
-    They then differ in the ids of nodes, and so in which end of a link dials.
+    The result is False if all seeds have the same constellation, traffic and faults, and there are
+    no jobs and no script. Such runs differ only in their node ids, which decide which end of a link
+    dials.
     """
     is_drawn = (
         isinstance(action, Disturb | Submit | Serve) or getattr(action, "nodes", "") == DRAWN_PLANE

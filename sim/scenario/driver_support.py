@@ -1,4 +1,4 @@
-"""Which action each driver supports, and why it does not support the others."""
+"""Checks of which timeline actions each driver supports, with the reasons for the others."""
 
 from __future__ import annotations
 
@@ -24,12 +24,17 @@ from sim.scenario.actions import (
 from sim.scenario.errors import ScenarioError
 from sim.scenario.schema import Scenario
 
-_HEAP = "; the heap driver can"
-_DISK = f"daemons have disks of their own, which it does not fail{_HEAP}"
-_LIE = f"its daemons are honest: only modelled hosts lie{_HEAP}"
+_HEAP = "; use the heap driver"
+"""The advice appended to an error about an action that only the heap driver supports."""
+
+_DISK = f"its daemons use real disks, into which it cannot inject faults{_HEAP}"
+"""The reason why drivers that run real daemons do not support disk faults."""
+
+_LIE = f"its daemons are honest: only modelled nodes can misbehave{_HEAP}"
+"""The reason why drivers that run real daemons do not support Byzantine faults."""
 
 _HEAP_ONLY: dict[type[Action], str] = {
-    Slow: f"its daemons are as fast as this computer{_HEAP}",
+    Slow: f"its daemons run at the speed of this computer{_HEAP}",
     FailCommit: _DISK,
     FillDisk: _DISK,
     ClearDisk: _DISK,
@@ -39,35 +44,39 @@ _HEAP_ONLY: dict[type[Action], str] = {
     Falsify: _LIE,
     Behave: _LIE,
     Tell: _LIE,
-    Serve: f"services of its daemons are requested over their control sockets{_HEAP}",
-    Settled: f"invariants read the state of modelled nodes{_HEAP}",
+    Serve: f"its daemons start services only through their control sockets{_HEAP}",
+    Settled: f"invariants need to read the state of modelled nodes{_HEAP}",
 }
-"""Actions that need modelled nodes, with the reason."""
+"""The action types that only the heap driver supports, each with the reason to report."""
 
 
 def unsupported_reason(action: Action, driver: str) -> str:
-    """Why a driver does not support an action; "" if it does."""
+    """Return the reason why a driver does not support an action, or "" if it does."""
     if driver == "heap":
         return ""
     match action:
         case Kill(torn=True):
             return f"`torn` commits need a modelled disk{_HEAP}"
         case Partition(one_way=True) | Cut(one_way=True):
-            return f"a TCP stream without acknowledgements carries nothing either way{_HEAP}"
+            return f"a TCP stream that is blocked one way carries nothing either way{_HEAP}"
         case Disturb() if driver == "real":
-            return "loopback TCP loses and delays nothing; the full driver can have links lose"
+            return "loopback TCP has no loss or delay; use the full driver to simulate loss"
         case Disturb():
             default = Disturb(nodes=())
             for field in ("duplicate", "reorder", "corrupt", "replay", "delay", "outbox_bytes"):
                 if getattr(action, field) != getattr(default, field):
-                    return f"{field}: a TCP stream shows loss, burst, rate alone{_HEAP}"
+                    return f"{field}: a TCP stream supports only loss, burst and rate{_HEAP}"
             return ""
         case _:
             return _HEAP_ONLY.get(type(action), "")
 
 
 def check_supported(scenario: Scenario, driver: str) -> None:
-    """Raises ScenarioError for the first action that the driver does not support."""
+    """Check that a driver supports every action of a scenario, and its liveness check.
+
+    Raises:
+        ScenarioError: For the first action that the driver does not support.
+    """
     for index, action in enumerate(scenario.timeline):
         if reason := unsupported_reason(action, driver):
             tag = action.__struct_config__.tag

@@ -1,8 +1,8 @@
-"""Finds, reads, checks and writes scenario files; an error names its file and line.
+"""Functions that find, read, validate and write scenario files. Errors name the file and line.
 
-`ScenarioFile` is a scenario with the file it came from. `read_scenario` and `parse_scenario` make a
-`Scenario` out of TOML, `to_toml` makes TOML out of a `Scenario`. msgspec checks the types;
-`check_scenario` checks durations, instants, and which keys go together.
+`read_scenario` and `parse_scenario` turn TOML into a `Scenario`, and `to_toml` does the reverse.
+`ScenarioFile` pairs a scenario with the file it came from. msgspec checks the types, and
+`check_scenario` checks durations, times and combinations of keys.
 """
 
 from __future__ import annotations
@@ -42,7 +42,10 @@ from sim.scenario.schema import (
 )
 
 EXPERIMENTS = Path(__file__).parents[1] / "experiments"
+"""The folder of the experiments that are bundled with meshsim."""
+
 SCENARIO_BYTES_MAX = 1_000_000
+"""Maximum size of a scenario's TOML file, in bytes."""
 
 TABLES: dict[str, type[msgspec.Struct]] = {
     "subset": Subset,
@@ -50,6 +53,8 @@ TABLES: dict[str, type[msgspec.Struct]] = {
     "node": NodeRules,
     "liveness": Liveness,
 }
+"""The scenario keys that hold one TOML table, with its type, in the order `to_toml` writes."""
+
 LISTS: dict[str, Any] = {
     "packets": PacketFlow,
     "letters": LetterFlow,
@@ -58,20 +63,25 @@ LISTS: dict[str, Any] = {
     "contacts": ContactWindow,
     "timeline": Action,
 }
-"""Keys that hold tables and lists of tables, with the types of these, in the order of `to_toml`."""
+"""The scenario keys that hold a list of tables, with the item type, in the order
+`to_toml` writes.
+"""
 
 _ACTIONS: dict[str, type[msgspec.Struct]] = {
     str(kind.__struct_config__.tag): kind for kind in get_args(Action)
 }
+"""The struct type of each timeline action, keyed by its `do` value."""
 
 
 @dataclass(frozen=True, slots=True)
 class ScenarioFile:
-    """A scenario and its file. Its script and catalogue are in the same folder."""
+    """A scenario with the file it was read from. Its script and catalogue are in the same
+    folder.
+    """
 
     path: Path
     text: str
-    """The TOML that it was read from; "" for a Python experiment."""
+    """The TOML source of the scenario; "" for a Python experiment."""
     scenario: Scenario
 
     @property
@@ -79,7 +89,14 @@ class ScenarioFile:
         return self.path.parent
 
     def with_scenario(self, scenario: Scenario) -> ScenarioFile:
-        """With its stations and functions written out, so that digests and trials have them."""
+        """Return a copy that holds the given scenario, validated and made self-contained.
+
+        The contents of station files and the source of the user's link and routing functions are
+        embedded in the scenario, so that its digest covers them and a sweep's workers receive them.
+
+        Raises:
+            ScenarioError: If a referenced file cannot be read, or the scenario is invalid.
+        """
         try:
             stations = tuple(expand_station_files(scenario.stations, self.folder))
         except MeshError as error:
@@ -93,7 +110,11 @@ class ScenarioFile:
         return changed
 
     def with_location(self, error: ScenarioError) -> ScenarioError:
-        """The same error with its file and line: those of the script if that was running."""
+        """Return the error with a file name and line number prepended to its message.
+
+        If the error was raised while the scenario's script ran, the location is in the script.
+        Otherwise it is the line of the offending key in this file.
+        """
         if self.scenario.script:
             script = self.folder / self.scenario.script
             frames = traceback.extract_tb(error.__traceback__)
@@ -108,13 +129,17 @@ class ScenarioFile:
 
 
 def bundled_scenarios() -> dict[str, Path]:
-    """The experiments that come with meshsim, by name."""
+    """Return the paths of the experiments that are bundled with meshsim, keyed by name."""
     paths = [path for path in EXPERIMENTS.iterdir() if path.suffix in (".toml", ".py")]
     return {path.stem: path for path in sorted(paths)}
 
 
 def find_scenario(name: str) -> Path:
-    """The file of a scenario, given its path or bundled name. Raises ScenarioError."""
+    """Return the path of a scenario, given either a path or the name of a bundled scenario.
+
+    Raises:
+        ScenarioError: If `name` is neither a path nor a bundled name.
+    """
     path = Path(name)
     if path.suffix in (".toml", ".py") or path.is_file():
         return path
@@ -126,7 +151,11 @@ def find_scenario(name: str) -> Path:
 
 
 def read_scenario(path: Path) -> ScenarioFile:
-    """Read and check a TOML file. Raises ScenarioError with the line."""
+    """Read and validate a scenario's TOML file.
+
+    Raises:
+        ScenarioError: If the file is unreadable or invalid. The message gives the line.
+    """
     try:
         text = read_user_settings(path, SCENARIO_BYTES_MAX)
     except MeshError as error:
@@ -135,7 +164,11 @@ def read_scenario(path: Path) -> ScenarioFile:
 
 
 def parse_scenario(text: str, path: Path | None = None) -> Scenario:
-    """The scenario of TOML text. Raises ScenarioError with the line, and the path if given."""
+    """Parse and validate a scenario from TOML text.
+
+    Raises:
+        ScenarioError: If the text is invalid. The message gives the line, and `path` if given.
+    """
     try:
         return scenario_from_mapping(tomllib.loads(text))
     except tomllib.TOMLDecodeError as error:
@@ -145,12 +178,18 @@ def parse_scenario(text: str, path: Path | None = None) -> Scenario:
 
 
 def scenario_from_mapping(data: dict[str, Any]) -> Scenario:
-    """The scenario of a mapping with the same keys as the TOML. Raises ScenarioError."""
-    # Tables and items are converted one by one first: msgspec does not name the item that is wrong.
+    """Build and validate a scenario from a mapping that has the same keys as the TOML file.
+
+    Raises:
+        ScenarioError: If the mapping is not a valid scenario.
+    """
+    # Tables and items are converted separately first, because msgspec does not name the bad item.
     for key, kind in LISTS.items():
         items = data.get(key, [])
         if not isinstance(items, list):
-            raise ScenarioError(f"write [[{key}]]: there may be several", key)
+            raise ScenarioError(
+                f"write [[{key}]] with double brackets: it is a list of tables", key
+            )
         for index, item in enumerate(items):
             _convert(item, kind, f"{key}[{index}]")
     for key, table in TABLES.items():
@@ -164,15 +203,19 @@ def scenario_from_mapping(data: dict[str, Any]) -> Scenario:
     return scenario
 
 
-# --- what types cannot express ------------------------------------------------------------------
+# --- checks beyond types ------------------------------------------------------------------------
 
 
 def check_scenario(scenario: Scenario) -> None:
-    """Check durations, instants, and which keys go together. Raises ScenarioError."""
+    """Validate what types cannot express: a scenario's durations, times and combinations of keys.
+
+    Raises:
+        ScenarioError: For the first mistake found.
+    """
     if sum(map(bool, (scenario.constellation, scenario.catalog, scenario.members))) != 1:
-        raise ScenarioError("give one of constellation, catalog and members")
+        raise ScenarioError("give exactly one of constellation, catalog and members")
     if (scenario.cables or scenario.contacts) and not scenario.members:
-        raise ScenarioError("cables and contacts join members; a sky has its own links")
+        raise ScenarioError("cables and contacts need `members`: with orbits, links are predicted")
     check_names(scenario.link)
     _parse(spacecraft_named, scenario.node.craft, "node.craft")
     _parse(parse_time, scenario.epoch, "epoch")
@@ -188,11 +231,15 @@ def check_scenario(scenario: Scenario) -> None:
         if not flow.pairs and len(ends) < 2 and not any(map(is_station_file, ends)):
             raise ScenarioError("packets without pairs need two stations", f"packets[{index}]")
         if flow.pairs and flow.drawn_pairs:
-            raise ScenarioError("give pairs or drawn_pairs", f"packets[{index}].drawn_pairs")
+            raise ScenarioError(
+                "give pairs or drawn_pairs, not both", f"packets[{index}].drawn_pairs"
+            )
 
 
 def _check_liveness(liveness: Liveness, scenario: Scenario) -> None:
-    """No fault begins after `at`, and the run lasts until everything must have recovered."""
+    """Check that all faults begin before `liveness.at`, and that the run covers the
+    recovery time.
+    """
     recovers_at = parse_duration(liveness.at)
     if recovers_at + parse_duration(liveness.within) > scenario.duration_ns:
         raise ScenarioError(f"at + within is after the end, {scenario.duration}", "liveness")
@@ -200,11 +247,12 @@ def _check_liveness(liveness: Liveness, scenario: Scenario) -> None:
         if isinstance(action, FaultAction) and parse_duration(action.at) >= recovers_at:
             tag = action.__struct_config__.tag
             where = f"timeline[{index}].at"
-            raise ScenarioError(f"{tag!r} does harm after liveness.at, {liveness.at}", where)
+            message = f"the fault {tag!r} must begin before liveness.at, which is {liveness.at}"
+            raise ScenarioError(message, where)
 
 
 def _durations(scenario: Scenario) -> Iterator[tuple[str, str]]:
-    """Path and text of every duration."""
+    """Yield the key path and the text of each duration in the scenario."""
     yield "duration", scenario.duration
     yield "sample_every", scenario.sample_every
     if scenario.epoch_within:
@@ -229,7 +277,7 @@ def _durations(scenario: Scenario) -> Iterator[tuple[str, str]]:
 
 
 def _instants(scenario: Scenario) -> Iterator[tuple[str, str]]:
-    """Path and text of every instant after the start."""
+    """Yield the key path and the text of each `at` value, which is a time after the start."""
     for key in ("timeline", "jobs", "packets", "letters"):
         for index, item in enumerate(getattr(scenario, key)):
             yield f"{key}[{index}].at", item.at
@@ -244,15 +292,24 @@ def _parse(parse: Callable[[str], Any], text: str, where: str) -> Any:
         raise ScenarioError(error.message, where) from None
 
 
-# --- msgspec's errors, with the nearest valid word ----------------------------------------------
+# --- msgspec's errors, with spelling suggestions ------------------------------------------------
 
 _UNKNOWN_KEY = re.compile(r"unknown field `(?P<key>[^`]*)`")
+"""A pattern that extracts the key from msgspec's "unknown field" error."""
+
 _INVALID_ENUM = re.compile(r"[Ii]nvalid enum value '(?P<value>[^']*)'")
+"""A pattern that extracts the value from msgspec's "invalid enum value" error."""
+
 _ERROR_PATH = re.compile(r" - at `\$(?P<path>[^`]*)`")
+"""A pattern that extracts the path of the offending value from a msgspec error."""
 
 
 def _convert(data: Any, kind: Any, where: str) -> Any:
-    """`data` as a `kind`. Raises ScenarioError at `where`, or deeper."""
+    """Convert parsed TOML data to the type `kind`, with a spelling suggestion in any error.
+
+    Raises:
+        ScenarioError: If the data does not match. Its key path is `where` or a key inside it.
+    """
     try:
         return msgspec.convert(data, kind)
     except msgspec.ValidationError as error:
@@ -276,7 +333,7 @@ def _convert(data: Any, kind: Any, where: str) -> Any:
 
 
 def _choices(table: Any, field: str) -> set[str]:
-    """The values that a `Literal` field of a table may have."""
+    """Return the allowed values of a struct's `Literal` field."""
     choices: set[str] = set()
     types = [get_type_hints(table).get(field)] if table else []
     while types:
@@ -288,11 +345,11 @@ def _choices(table: Any, field: str) -> set[str]:
     return choices
 
 
-# --- the line of an error -----------------------------------------------------------------------
+# --- line numbers of errors ---------------------------------------------------------------------
 
 
 def with_location(error: ScenarioError, line: int | None, path: Path | None) -> ScenarioError:
-    """The same error with its file and line in front."""
+    """Return the error with `path:line:` prepended to its message, omitting a part that is None."""
     location = ":".join(str(part) for part in (path, line) if part is not None)
     if not location:
         return error
@@ -302,14 +359,14 @@ def with_location(error: ScenarioError, line: int | None, path: Path | None) -> 
 
 
 def line_of(key_lines: dict[str, int], where: str) -> int | None:
-    """The line of a path, or of the nearest path that encloses it."""
+    """Return the line number of a key path or of its nearest enclosing key, or None if unknown."""
     while where and where not in key_lines:
         where = where[: max(where.rfind("."), where.rfind("["), 0)]
     return key_lines.get(where)
 
 
 def key_lines_of(text: str) -> dict[str, int]:
-    """Line numbers, from 1, of the paths in a TOML text: `link.loss`, `timeline[2].at`."""
+    """Map each key path in a TOML text, such as `timeline[2].at`, to its 1-based line number."""
     return {
         "".join(f"[{step}]" if isinstance(step, int) else f".{step}" for step in place)[1:]: line
         for place, line in toml_key_lines(text).items()
@@ -317,7 +374,7 @@ def key_lines_of(text: str) -> dict[str, int]:
 
 
 def script_key_lines(source: str) -> dict[str, int]:
-    """Line numbers of the paths in the literal `SCENARIO` of a Python experiment."""
+    """Map each key path in the `SCENARIO` literal of a Python experiment to its line number."""
     for node in ast.parse(source).body:
         if isinstance(node, ast.Assign | ast.AnnAssign) and node.value is not None:
             targets = node.targets if isinstance(node, ast.Assign) else [node.target]
@@ -342,7 +399,9 @@ def _literal_lines(value: ast.expr, path: str) -> Iterator[tuple[str, int]]:
 
 
 def to_toml(scenario: Scenario) -> str:
-    """TOML that reads back as the same scenario, without the values that are defaults."""
+    """Serialise a scenario as TOML that parses back to an equal scenario, omitting
+    default values.
+    """
     data: dict[str, Any] = msgspec.to_builtins(scenario, order=None)
     defaults = _defaults(scenario)
     lines = [f"# Question: {' '.join(scenario.question.split())}"]
@@ -362,7 +421,7 @@ def to_toml(scenario: Scenario) -> str:
 
 
 def _defaults(table: msgspec.Struct) -> dict[str, Any]:
-    """The default values of a table, by TOML key."""
+    """Return the default values of a struct's fields, keyed by TOML key."""
     return {
         field.encode_name: msgspec.to_builtins(field.default)
         for field in msgspec.structs.fields(type(table))
@@ -371,7 +430,11 @@ def _defaults(table: msgspec.Struct) -> dict[str, Any]:
 
 
 def _pairs(values: dict[str, Any], defaults: dict[str, Any]) -> list[str]:
-    """`key = value` lines. JSON's strings, numbers and arrays are valid TOML, but for DEL."""
+    """Format the values that differ from their defaults as TOML `key = value` lines.
+
+    Values are written as JSON, whose strings, numbers and arrays are valid TOML once the DEL
+    character is escaped.
+    """
     return [
         f"{key} = {json.dumps(value, ensure_ascii=False)}".replace("\x7f", "\\u007f")
         for key, value in values.items()

@@ -1,8 +1,9 @@
-"""How much of a node a run needs: the quickest mode that answers all that a scenario asks.
+"""Selection of the simulation mode: the fastest one that supports everything a scenario uses.
 
-- `full`: whole nodes, with invariants and a trace
-- `packets`: nodes without jobs, letters and blobs (sim/engine/packet_node.py)
-- `paths`: as `packets`, and plain hops are no events (sim/engine/fast_path.py)
+- `full` runs complete nodes, with invariant checks and a trace.
+- `packets` runs nodes without jobs, letters and blobs (sim/engine/packet_node.py).
+- `paths` is like `packets`, but creates no events for hops on which a node would forward a packet
+  immediately and unchanged (sim/engine/fast_path.py).
 """
 
 from __future__ import annotations
@@ -20,9 +21,10 @@ PACKET_METRICS = (
     *("packets_", "latency_ms_", "excess_us_", "sending_us_", "queued_us_", "waited_us_"),
     *("path_changes", "broken"),
 )
-"""How the names of those metrics begin that follow from the fates of packets."""
+"""Name prefixes of the metrics that depend only on packet outcomes, and so exist in every mode."""
 
 TRAFFIC = (actions.Send, actions.Ping)
+"""The action types that only send a packet."""
 
 QUICK_ACTIONS = (
     *TRAFFIC,
@@ -31,13 +33,24 @@ QUICK_ACTIONS = (
     *(actions.Disturb, actions.Calm, actions.Pause, actions.Slow, actions.Resume, actions.Skew),
     *(actions.Swallow, actions.Behave),
 )
-"""The others concern jobs, letters, disks or lies, or check invariants."""
+"""The action types that the fast modes, `packets` and `paths`, support.
+
+All other actions involve jobs, letters, disks or Byzantine faults, or check invariants.
+"""
 
 _WORK_CALLS = frozenset(("submit", "job", "do"))
+"""The `ExperimentMesh` methods that may involve jobs. A script that calls one needs mode `full`."""
 
 
 def mode_of(scenario: Scenario, folder: Path, driver: str) -> Mode:
-    """The mode of a run; its script is in `folder`. Raises ScenarioError for one that cannot be."""
+    """Return the mode in which a driver runs a scenario, resolving `mode = "auto"`.
+
+    Args:
+        folder: The folder that contains the scenario's script, which is analysed if there is one.
+
+    Raises:
+        ScenarioError: If the scenario requests a mode that cannot run it with this driver.
+    """
     if scenario.mode == "full" or (scenario.mode == "auto" and driver != "heap"):
         return "full"
     if driver != "heap":
@@ -50,7 +63,7 @@ def mode_of(scenario: Scenario, folder: Path, driver: str) -> Mode:
             return "full"
         return "packets" if need_of_events else "paths"
     if need:
-        message = f'the mode {scenario.mode} has packets alone, and {need}: set mode = "full"'
+        message = f'mode {scenario.mode} simulates only packets, but {need}: set mode = "full"'
         raise ScenarioError(message, "mode")
     if scenario.mode == "paths" and need_of_events:
         raise ScenarioError(f'{need_of_events}: set mode = "packets" or "full"', "mode")
@@ -58,9 +71,10 @@ def mode_of(scenario: Scenario, folder: Path, driver: str) -> Mode:
 
 
 def can_fail(scenario: Scenario) -> bool:
-    """Whether anything but the contact plan may decide which links there are, and when.
+    """Return whether the links of a run may deviate from those in the contact plan.
 
-    A script may: it can also run on beyond the scenario's end.
+    Any scenario with a script counts, because a script can inject faults and can run past the
+    scenario's end.
     """
     node = scenario.node
     return bool(
@@ -75,32 +89,32 @@ def can_fail(scenario: Scenario) -> bool:
 
 
 def _need_of_whole_nodes(scenario: Scenario, use: ScriptUse) -> str:
-    """What of a scenario the quick modes lack; "" for nothing."""
+    """Describe the first feature of a scenario that requires mode `full`; "" if there is none."""
     others = (action for action in scenario.timeline if not isinstance(action, QUICK_ACTIONS))
     tags = [str(action.__struct_config__.tag) for action in others]
     calls = sorted(use.members & _WORK_CALLS)
     needs = {
         "this scenario has jobs": scenario.jobs,
         "this scenario has letters": scenario.letters,
-        "[liveness] is an invariant": scenario.liveness,
-        "batteries are a matter of jobs": scenario.node.craft != "none",
+        "[liveness] needs invariant checks": scenario.liveness,
+        "node.craft needs the power model of jobs": scenario.node.craft != "none",
         f"the timeline has `{''.join(tags[:1])}`": tags,
         f"the script calls `{''.join(calls[:1])}`": calls,
-        "the script may do anything with its argument": not use.is_complete,
+        "the script's use of its argument cannot be analysed": not use.is_complete,
     }
     return next((need for need, applies in needs.items() if applies), "")
 
 
 def _need_of_events(scenario: Scenario) -> str:
-    """Why every hop must be an event in its node; "" if it need not."""
+    """Return the reason why every hop must be simulated as an event; "" if mode `paths` will do."""
     if scenario.node.beats == "frames":
         return "a node that sends heartbeats must see every frame"
     if is_function_name(scenario.link.routing):
-        return "a routing rule sees all that a node has in custody"
+        return "a custom routing rule must see every packet that a node holds"
     return ""
 
 
 def _expects_packets_alone(scenario: Scenario, use: ScriptUse) -> bool:
-    """Whether every clause of `expect` is about packets, or about what the script measures."""
+    """Return whether every clause of `expect` names a packet metric or a metric of the script."""
     own = tuple(use.measures)
     return all(clause.startswith(PACKET_METRICS + own) for clause in scenario.expect)

@@ -1,4 +1,4 @@
-"""Which nodes a name or pattern of a scenario selects."""
+"""Resolution of the node names and wildcard patterns in a scenario to actual node names."""
 
 from __future__ import annotations
 
@@ -11,14 +11,17 @@ from sim.scenario.errors import ScenarioError
 
 
 def as_names(names: NodeSelector) -> tuple[str, ...]:
-    """A single name as a tuple."""
+    """Normalise a node selector to a tuple, wrapping a single name."""
     return (names,) if isinstance(names, str) else names
 
 
 def select_nodes(known: Sequence[str], wanted: NodeSelector, where: str) -> tuple[str, ...]:
-    """The known names that match, in their own order. `*` and `?` are wildcards.
+    """Return the names in `known` that match any of the `wanted` names or patterns, in known order.
 
-    Case and accents do not matter. Raises ScenarioError for a name or pattern without a match.
+    `*` and `?` are wildcards. Matching ignores case, and for plain names also accents.
+
+    Raises:
+        ScenarioError: If a name or pattern matches no node. `where` is the scenario key to report.
     """
     by_fold = {fold(name): name for name in known}
     chosen: set[str] = set()

@@ -1,4 +1,4 @@
-"""Changes values of a scenario, as in `--set link.loss=0.01`."""
+"""Command-line overrides of a scenario's values, such as `--set link.loss=0.01`."""
 
 from __future__ import annotations
 
@@ -15,17 +15,27 @@ from sim.scenario.files import scenario_from_mapping
 from sim.scenario.schema import Scenario
 
 Override: TypeAlias = tuple[str, str]
-"""A path into the scenario (`link.loss`, `packets[0].count`), and the value as text."""
+"""A scenario's key path, such as `link.loss` or `packets[0].count`, and its new value as text."""
 
 _STEPS = re.compile(r"[^.\[\]]+")
+"""A pattern that matches each key or index of a key path such as `packets[0].count`."""
+
 _OPEN_TABLES = ("expect", "liveness")
-"""`expect` names any metric, and `liveness` may be missing: their keys are checked when the changed
-scenario is."""
+"""The tables in which an override may add a key that the scenario does not have yet.
+
+`expect` may name any metric, and `liveness` may be absent. Their keys are validated later, together
+with the changed scenario.
+"""
 _UNSET_KEYS = ("link.routing", "link.step")
+"""Optional keys that may be overridden although an encoded scenario omits them while unset."""
 
 
 def parse_override(text: str) -> tuple[str, tuple[str, ...]]:
-    """The path and the values of `link.loss=0,0.01`. Raises ScenarioError."""
+    """Split an argument such as `link.loss=0,0.01` into its key path and its values.
+
+    Raises:
+        ScenarioError: If the argument is malformed, or a value is missing or repeated.
+    """
     path, equals, values = text.partition("=")
     if not path.strip() or not equals:
         raise ScenarioError(f"write PATH=VALUE or PATH=VALUE,VALUE, not {text!r}")
@@ -38,7 +48,11 @@ def parse_override(text: str) -> tuple[str, tuple[str, ...]]:
 
 
 def with_overrides(scenario: Scenario, changes: Sequence[Override]) -> Scenario:
-    """The scenario with these values. Raises ScenarioError, for an unknown key with the nearest."""
+    """Return a validated copy of the scenario with the overrides applied.
+
+    Raises:
+        ScenarioError: If a value is invalid, or a key is unknown; the nearest key is suggested.
+    """
     if not changes:
         return scenario
     mapping: dict[str, Any] = msgspec.json.decode(msgspec.json.encode(scenario))
@@ -51,7 +65,7 @@ def with_overrides(scenario: Scenario, changes: Sequence[Override]) -> Scenario:
 def _set(mapping: dict[str, Any], path: str, value: Any) -> None:
     steps = _STEPS.findall(path)
     if not steps:
-        raise ScenarioError(f"{path!r} is no path into a scenario, such as link.loss")
+        raise ScenarioError(f"{path!r} is not a key path, such as link.loss")
     table: Any = mapping
     for depth, step in enumerate(steps[:-1], 1):
         key = _key(table, step, path)
@@ -59,7 +73,7 @@ def _set(mapping: dict[str, Any], path: str, value: Any) -> None:
             table[key] = {}
         table = table[key]
         if not isinstance(table, dict | list):
-            raise ScenarioError(f"{'.'.join(steps[:depth])} has no parts", path)
+            raise ScenarioError(f"{'.'.join(steps[:depth])} is not a table or a list", path)
     table[_key(table, steps[-1], path)] = value
 
 
@@ -67,14 +81,15 @@ def _key(table: dict[str, Any] | list[Any], step: str, path: str) -> str | int:
     if isinstance(table, list):
         if step.isdigit() and int(step) < len(table):
             return int(step)
-        raise ScenarioError(f"there are {len(table)} of these, from 0; not {step!r}", path)
+        message = f"{step!r} is not an index of this list, whose length is {len(table)}"
+        raise ScenarioError(f"{message}; indices start at 0", path)
     if step in table or path in _UNSET_KEYS or path.split(".")[0] in _OPEN_TABLES:
         return step
     raise ScenarioError(f"unknown key {step!r}{did_you_mean(step, table)}", path)
 
 
 def _value(text: str) -> Any:
-    """A TOML value. Other text is a string, so that `90s` needs no quotes."""
+    """Parse text as a TOML value, falling back to a string so that `90s` needs no quotes."""
     try:
         value = tomllib.loads(f"value = {text}")["value"]
     except tomllib.TOMLDecodeError:

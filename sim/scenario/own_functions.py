@@ -1,6 +1,7 @@
-"""The link policy and routing rule of a user in a scenario: `isl = "mine.py:four_nearest"`.
+"""User-written link policies and routing rules in a scenario: `isl = "mine.py:four_nearest"`.
 
-An opened scenario holds the text of these files, so its digest, its trials and its record do too.
+When a scenario is opened, the source of these files is embedded in it. The scenario's digest, the
+trials of a sweep and the record of a run therefore include that source.
 """
 
 from __future__ import annotations
@@ -22,20 +23,28 @@ from sim.scenario.errors import ScenarioError
 from sim.scenario.schema import LinkRules, Scenario
 
 KEYS = ("isl", "step", "routing", "sources")
-"""Of `[link]`: `function_rules` has them as a link policy takes them."""
+"""The `[link]` keys that concern user functions, which `function_rules` converts for a policy."""
 
 
 def check_names(link: LinkRules) -> None:
-    """Raises ScenarioError."""
+    """Check that `isl` and `routing` each name a built-in policy or a `FILE.py:FUNCTION`.
+
+    Raises:
+        ScenarioError: If either has any other value.
+    """
     for key, known in (("isl", get_args(Lasers)), ("routing", (BUILT_IN_ROUTING,))):
         name = getattr(link, key)
         if name not in (None, UNSET, *known) and not is_function_name(name):
-            hint = did_you_mean(name, known) or f"; there are {', '.join(known)}, FILE.py:FUNCTION"
+            hint = did_you_mean(name, known) or f"; use {', '.join(known)} or FILE.py:FUNCTION"
             raise ScenarioError(f"{name!r} is not a valid value{hint}", f"link.{key}")
 
 
 def with_sources(scenario: Scenario, folder: Path) -> Scenario:
-    """The same scenario with the present text of its functions. Raises ScenarioError."""
+    """Return the scenario with the current source of its user functions in `link.sources`.
+
+    Raises:
+        ScenarioError: If a function's file cannot be read from `folder`.
+    """
     link = replace(scenario.link, sources=UNSET)
     texts = {
         split_function_name(getattr(link, key))[0]: function.source
@@ -45,7 +54,14 @@ def with_sources(scenario: Scenario, folder: Path) -> Scenario:
 
 
 def function_rules(link: LinkRules, folder: Path) -> dict[str, Any]:
-    """For `policy_with`. Raises ScenarioError."""
+    """Return the `isl`, `routing` and `step` settings of `[link]` as rules for `policy_with`.
+
+    A user function is taken from `link.sources` if it is embedded there, and otherwise from its
+    file in `folder`.
+
+    Raises:
+        ScenarioError: If a function cannot be read, or `step` is not a duration.
+    """
     rules: dict[str, Any] = {"isl": link.isl, **dict(_functions(link, folder))}
     try:
         return rules if link.step is UNSET else rules | {"step_ns": parse_duration(link.step)}

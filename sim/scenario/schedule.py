@@ -1,4 +1,4 @@
-"""A scenario as a list of actions at their instants, each for named nodes."""
+"""Expansion of a scenario's workload and timeline into a list of timed actions on named nodes."""
 
 from __future__ import annotations
 
@@ -29,20 +29,25 @@ from sim.scenario.schema import LetterFlow, NodePair, PacketFlow, Scenario
 from sim.scenario.topology import Topology
 
 HOLDER = "holder"
-"""In a `kill`: the node that holds the most unfinished shards at that instant."""
+"""A special value of `nodes` in a `kill`: the node with the most unfinished shards at that time."""
 
 
 @dataclass(frozen=True, slots=True)
 class ScheduledAction:
+    """An action, with the absolute time at which the runner performs it."""
+
     at: Instant
     action: Action
 
 
 def schedule_of(scenario: Scenario, topology: Topology, seed: int) -> tuple[ScheduledAction, ...]:
-    """All actions of a scenario by time; those of one instant keep the order of the scenario.
+    """Return all actions of a scenario sorted by time, with simultaneous ones in scenario order.
 
-    Patterns are resolved, and `for` and `liveness` are actions of their own. Raises ScenarioError
-    for a name that no node has.
+    Packet and letter flows are expanded into single sends, and node patterns are resolved. The end
+    of a fault with `for`, and the recovery and check of `liveness`, become separate actions.
+
+    Raises:
+        ScenarioError: If a name or pattern matches no node.
     """
     steps: list[ScheduledAction] = []
     for index, job in enumerate(scenario.jobs):
@@ -75,7 +80,11 @@ def schedule_of(scenario: Scenario, topology: Topology, seed: int) -> tuple[Sche
 
 
 def resolve_nodes(action: Action, known: tuple[str, ...], where: str = "") -> Action:
-    """The action with every node named as the mesh spells it. Raises ScenarioError."""
+    """Return the action with its node names and patterns replaced by exact names from `known`.
+
+    Raises:
+        ScenarioError: If a name or pattern matches no node. `where` is the scenario key to report.
+    """
     changes: dict[str, object] = {}
     for field, key in (("source", "from"), ("destination", "to"), ("sink", "to")):
         name = getattr(action, field, None)
@@ -98,7 +107,7 @@ def _resolve_drawn(action: Action, topology: Topology, seed: int, where: str) ->
 
 
 def unsent_warnings(scenario: Scenario) -> Iterator[str]:
-    """A line for each flow that the end of the run cuts short."""
+    """Yield a warning for each flow that cannot send all its items before the scenario ends."""
     flows: dict[str, PacketFlow | LetterFlow] = {
         **{f"packets[{index}]": flow for index, flow in enumerate(scenario.packets)},
         **{f"letters[{index}]": flow for index, flow in enumerate(scenario.letters)},
@@ -113,7 +122,7 @@ def unsent_warnings(scenario: Scenario) -> Iterator[str]:
 
 
 def _instants(flow: PacketFlow | LetterFlow, scenario: Scenario) -> Iterator[Instant]:
-    """When the packets or letters of a flow are sent, up to the scenario's end."""
+    """Yield the send time of each packet or letter of a flow, up to the scenario's end."""
     first = scenario.start + parse_duration(flow.at)
     end = scenario.end
     for number in range(flow.count):
@@ -153,7 +162,9 @@ def _letter(letters: LetterFlow, source: str, destination: str) -> Action:
 def _resolve_pairs(
     pairs: Iterable[NodePair], where: str, topology: Topology
 ) -> list[tuple[str, str]]:
-    """Pairs of nodes as the mesh spells them."""
+    """Return the pairs with each name or pattern replaced by the first node name that it
+    matches.
+    """
     return [
         (select_nodes(topology.names, a, where)[0], select_nodes(topology.names, b, where)[0])
         for a, b in pairs

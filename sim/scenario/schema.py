@@ -1,4 +1,4 @@
-"""`Scenario` and the tables within it. Field names are the keys of the TOML file (files.py)."""
+"""The `Scenario` struct and its tables. Field names are the keys of a scenario's TOML file."""
 
 from __future__ import annotations
 
@@ -17,24 +17,32 @@ Slots: TypeAlias = Annotated[int, Meta(ge=0, le=1_024)]
 LaserPolicy: TypeAlias = Annotated[
     str, Meta(extra_json_schema={"anyOf": [{"enum": [*get_args(Lasers)]}, {"pattern": r"\.py:"}]})
 ]
-"""`check_names` refuses all others: msgspec has no union of some words and any text."""
+"""The name of a built-in inter-satellite link policy, or a `FILE.py:FUNCTION`.
+
+`check_names` rejects other values, because msgspec has no union of literals and free text.
+"""
 NodePair: TypeAlias = tuple[str, str]
 Mode: TypeAlias = Literal["full", "packets", "paths"]
-"""How much of a node the heap driver runs (modes.py)."""
+"""The simulation mode, which sets how much of each node the heap driver runs (see modes.py)."""
 RosterKind: TypeAlias = Literal["neighbours", "all", "none"]
 
 
 class LinkRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """How the link policy differs from the sky's own, and the loss of links."""
+    """The `[link]` table: overrides of the constellation's default link policy, and frame loss.
+
+    A field that is None keeps the default. See `LinkPolicy` for the meaning of the policy's fields.
+    """
 
     isl: LaserPolicy | None = None
-    """A built-in policy, or a function in a file beside the scenario: `mine.py:four_nearest`."""
+    """The inter-satellite link policy: a built-in name, or a function in a file next to the
+    scenario, such as `mine.py:four_nearest`.
+    """
     step: str | UnsetType = UNSET
-    """How often such a function is called."""
+    """Interval at which a user-written link policy is called."""
     routing: str | UnsetType = UNSET
-    """`delay`, or a rule of the user: `mine.py:avoid_poles`."""
+    """The routing rule: the built-in `delay`, or a user function like `mine.py:avoid_poles`."""
     sources: tuple[tuple[str, str], ...] | UnsetType = UNSET
-    """Name and text of those files, filled in when the scenario is opened (own_functions.py)."""
+    """Name and source text of each file of user functions, filled in on opening the scenario."""
     terminals: int | None = None
     min_elevation_deg: float | None = None
     cross_plane_latitude_max_deg: float | None = None
@@ -50,47 +58,74 @@ class LinkRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     antennas: int | None = None
     ground_rate_bps: Positive | None = None
     rules: int | None = None
-    """1 orders, identifies and links the satellites of a catalogue as release 0.1.0 did."""
+    """Version of the rules that order, identify and link a catalogue's satellites.
+
+    Version 1 behaves like release 0.1.0. None selects the current version.
+    """
     loss: Annotated[float, Meta(ge=0, lt=1)] = 0.0
-    """Probability that a frame is lost."""
+    """Probability that a frame is lost on a link."""
     lost_frames: Literal["resent", "dropped"] = "resent"
-    """Whether the link sends a lost frame again, a round trip later and ahead of the frames behind
-    it, or leaves a gap to the nodes (heap driver; the streams of the full one have no gaps)."""
+    """The handling of lost frames under the heap driver.
+
+    With `resent`, the link retransmits a lost frame one round trip later, and later frames wait
+    behind it. With `dropped`, the nodes must recover from the loss themselves. The full driver's
+    streams never have gaps.
+    """
 
 
 class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Properties of the nodes. `slots` are those of a satellite."""
+    """The `[node]` table, which configures all nodes of a scenario."""
 
     slots: Slots = 1
+    """Number of shards that a satellite can run at a time."""
     ground_slots: Slots = 0
+    """Number of shards that a ground station can run at a time."""
     speed: Positive = 1.0
     craft: str = "none"
-    """Power supply of satellites: `odc`, `ai1`, `cubesat`, `bench`; `none` is mains power."""
+    """Power model of the satellites: `odc`, `ai1`, `cubesat`, `bench`; `none` is mains power."""
     commit: str = "0ms"
-    """How long a commit of rows to disk takes (heap driver)."""
+    """Time that a database commit takes to reach the disk (heap driver only)."""
     crypto: Literal["modelled", "ed25519"] = "modelled"
-    """`modelled`: a keyed hash of 1 us signs; `ed25519`: real keys and signatures (heap driver;
-    the others are always real)."""
+    """Signature scheme of the heap driver; the other drivers always use real signatures.
+
+    `modelled` signs with a keyed hash that takes 1 us. `ed25519` uses real keys and signatures.
+    """
     beats: Literal["modelled", "frames"] = "modelled"
-    """Whether heartbeats on a silent link are sent as frames, or only their result is computed
-    (heap driver; the others always send them)."""
+    """Simulation of heartbeats on idle links by the heap driver; other drivers always send them.
+
+    `frames` sends each heartbeat as a frame. `modelled` only computes their effect.
+    """
     blobs: Literal["gone", "cached"] = "gone"
-    """Whether a blob that the node no longer needs is deleted at once, or stays in the cache while
-    there is room, as in daemons (heap driver)."""
+    """The heap driver's treatment of blobs that a node no longer needs.
+
+    `gone` deletes them immediately. `cached` keeps them while there is room, as a daemon does.
+    """
     roster: RosterKind | None = None
-    """Whose signed presence a node has before launch: that of nodes it has contacts with, of all
-    nodes, or of none. Unless given `neighbours`, and `all` in a large mesh (topology.py)."""
+    """The nodes whose signed presence record each node already has when it starts.
+
+    `neighbours` means the nodes that it has contacts with. The default is `neighbours`, or `all` in
+    a large mesh (see `roster_of` in topology.py).
+    """
     operators: Annotated[int, Meta(ge=0, le=8)] = 0
-    """How many operators certify the nodes, in turn; 0: nodes need no certificate (heap driver)."""
+    """Number of operators, to which nodes are assigned round-robin (heap driver only).
+
+    Each operator certifies its nodes. With 0, nodes need no certificate.
+    """
     upsets_per_h: Annotated[float, Meta(ge=0)] = 0.0
-    """How often an hour of computing in a quiet low orbit radiation changes a result; ten times as
-    often in the South Atlantic Anomaly and above 1,000 km, never on the ground (heap driver)."""
+    """Rate at which radiation corrupts results, per hour of computing (heap driver only).
+
+    The rate applies to a quiet low orbit. It is ten times higher in the South Atlantic Anomaly and
+    above 1,000 km, and zero on the ground.
+    """
     asleep: NodeSelector = ()
-    """Nodes that do not run before a `start` in the timeline."""
+    """Nodes that stay down until a `start` action in the timeline starts them."""
 
 
 class Subset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Which satellites of the sky have a daemon: of those that match, each `every`-th."""
+    """The `[subset]` table, which selects the satellites of a constellation that run a daemon.
+
+    It takes every `every`-th of the satellites that match `satellites`, up to `count_max`.
+    """
 
     satellites: NodeSelector = "*"
     every: Annotated[int, Meta(ge=1)] = 1
@@ -98,14 +133,15 @@ class Subset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Cable(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A permanent link between two nodes; the first dials."""
+    """A permanent link between two nodes. The first node dials the second."""
 
     between: NodePair
     light: str = "5ms"
+    """One-way propagation delay of the cable."""
 
 
 class ContactWindow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A given contact, for meshes without orbits."""
+    """A time window in which two nodes can link, given explicitly for a mesh without orbits."""
 
     between: NodePair
     begin: str = msgspec.field(name="from", default="0s")
@@ -113,10 +149,10 @@ class ContactWindow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class PacketFlow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`count` packets at `rate_hz` from the instant `at` on, in turn between `pairs`.
+    """A flow of `count` packets, sent at `rate_hz` from time `at`, round-robin over `pairs`.
 
-    Without pairs each goes between two stations drawn by the seed; with `drawn_pairs` the seed
-    draws so many pairs for the whole flow.
+    With `drawn_pairs = N` instead of `pairs`, the seed chooses N pairs of stations for the whole
+    flow. With neither, it chooses two random stations for each packet.
     """
 
     count: ItemCount
@@ -127,12 +163,12 @@ class PacketFlow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     lifetime: str = "60s"
     ping: bool = False
     durable: bool = False
-    """Whether each relay writes a packet to disk before it accepts it (not for pings)."""
+    """Whether each relay writes a packet to disk before acknowledging it. Pings ignore this."""
     drawn_pairs: ItemCount = 0
 
 
 class LetterFlow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """`count` letters at `rate_hz` from the instant `at` on, in turn between `pairs`."""
+    """A flow of `count` letters, sent at `rate_hz` from time `at`, round-robin over `pairs`."""
 
     count: ItemCount
     pairs: Annotated[tuple[NodePair, ...], Meta(min_length=1)]
@@ -144,17 +180,18 @@ class LetterFlow(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Liveness(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """After `at` no fault begins, and `within` later the mesh must have recovered."""
+    """The `[liveness]` table: all faults end at time `at`, and the mesh must recover `within`."""
 
     at: str
     within: str = "60s"
 
 
 class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One question. Instants (`at`) count from `epoch`.
+    """A simulation experiment: the mesh, its workload, its faults and the expected results.
 
-    The nodes are those of a `constellation` (a preset or a code), of a `catalog` (a file of
-    elements beside the scenario), or `members`, named here and joined by `contacts` and `cables`.
+    Every time (`at`) is a duration after `epoch`. The nodes come from exactly one of
+    `constellation` (a preset or a constellation code), `catalog` (a file of orbital elements next
+    to the scenario) and `members` (named nodes, joined by `contacts` and `cables`).
     """
 
     name: str
@@ -168,6 +205,7 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     members: tuple[str, ...] = ()
     contacts: tuple[ContactWindow, ...] = ()
     contact_light: str = "5ms"
+    """One-way propagation delay of every contact in `contacts`."""
     cables: tuple[Cable, ...] = ()
     subset: Subset = Subset()
     epoch: str = "2026-01-01T12:00:00Z"
@@ -179,16 +217,19 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     timeline: tuple[Action, ...] = ()
     liveness: Liveness | None = None
     script: str = ""
-    """A Python file beside the scenario with `async def experiment(mesh)`."""
+    """Name of a Python file next to the scenario that defines `async def experiment(mesh)`."""
     sample_every: str = "1s"
     expect: dict[str, float] = {}
-    """Metrics (`meshsim metrics` lists them) and their values; `_min` and `_max` make bounds."""
+    """Expected values, keyed by metric name (`meshsim metrics` lists the names).
+
+    The suffix `_min` or `_max` on a name makes its value a bound instead of an exact value.
+    """
     mode: Mode | Literal["auto"] = "auto"
-    """`auto` is the quickest mode that answers all that the scenario asks."""
+    """The simulation mode. `auto` selects the fastest mode that supports the scenario."""
     invariants: bool = True
-    """Whether the mode `full` checks them after every event."""
+    """Whether mode `full` checks the invariants after every event."""
     epoch_within: str = ""
-    """The seed draws the start, a whole second within so long after `epoch`."""
+    """If set, the run starts at a random whole second within this duration after `epoch`."""
 
     @property
     def start(self) -> Instant:
@@ -204,7 +245,9 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class Expectation(msgspec.Struct, frozen=True):
-    """One clause of `expect`, with the measured value."""
+    """The result of one clause of `expect`: the expected value, the measured one and the
+    verdict.
+    """
 
     name: str
     expected: float

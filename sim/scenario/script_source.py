@@ -1,7 +1,8 @@
-"""What a script does with its argument, read from its source before it runs.
+"""Static analysis of how an experiment script uses the mesh that is passed to it.
 
-That tells which mode a run needs, and finds a misspelt name before the time is spent. The argument
-is followed into the other functions of the file, wherever it is passed by its name.
+The result determines which simulation mode a run needs, and reveals misspelt attribute names before
+any time is spent on simulation. The analysis follows the argument into other functions of the same
+file, wherever it is passed as a plain positional name.
 """
 
 from __future__ import annotations
@@ -19,27 +20,29 @@ from sim.scenario.schema import Scenario
 _Function: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
 
 _PROBES = ("hasattr", "setattr", "AttributeError")
+"""Names whose presence in a script suggests that it accesses missing attributes on purpose."""
 
 
 @dataclass(slots=True)
 class ScriptUse:
-    """The use that `experiment` makes of its argument."""
+    """A summary of how a script's `experiment` function uses its argument, the mesh."""
 
     lines: dict[str, int] = field(default_factory=dict)
-    """The members that it reads, each with its first line."""
+    """The attributes of the mesh that the script reads, each with the line of its first use."""
     measures: set[str] = field(default_factory=set)
-    """How the names begin that it gives to `measure`, as far as they are written out."""
+    """The metric names that the script passes to `measure`; for f-strings, the literal prefix."""
     has_other_measures: bool = False
-    """Whether it also gives names that are computed."""
+    """Whether the script also passes `measure` names that are entirely computed at run time."""
     packet_lines: dict[str, int] = field(default_factory=dict)
+    """The attributes read from the results of `mesh.packet()`, each with its first line."""
     job_lines: dict[str, int] = field(default_factory=dict)
-    """As `lines`, of what `packet` and `job` answer."""
+    """The attributes read from the results of `mesh.job()`, each with its first line."""
     is_complete: bool = True
-    """Whether that is all: the argument is a mesh, and goes nowhere that cannot be followed."""
+    """Whether the analysis found every use: the argument is a mesh and never escapes."""
     takes_world: bool = False
-    """Whether `experiment` is a plain function."""
+    """Whether `experiment` is a synchronous function, which receives the `World` instead."""
     may_probe: bool = False
-    """Whether it may read a member on purpose that is not there."""
+    """Whether the script may access a missing attribute on purpose, as with `hasattr`."""
 
     @property
     def members(self) -> frozenset[str]:
@@ -47,12 +50,16 @@ class ScriptUse:
 
 
 def script_use_of(scenario: Scenario, folder: Path) -> ScriptUse:
-    """Of the script of a scenario, which is in `folder`; without one, no use at all."""
+    """Analyse a scenario's script in `folder`; return an empty summary if there is no script."""
     return script_use(folder / scenario.script) if scenario.script else ScriptUse()
 
 
 def script_use(path: Path) -> ScriptUse:
-    """Of a Python file. One that cannot be read may do anything: loading it will say why."""
+    """Analyse how the `experiment` function in a Python file uses its argument.
+
+    A file that cannot be read or parsed gives an incomplete summary instead of an error, because
+    loading the script reports the problem later.
+    """
     try:
         module = ast.parse(read_user_text(path))
     except (MeshError, SyntaxError, ValueError):
@@ -72,7 +79,7 @@ def script_use(path: Path) -> ScriptUse:
 
 
 class _Reader:
-    """Follows a parameter through the functions of one file."""
+    """An AST walker that traces the uses of one parameter through the functions of a file."""
 
     def __init__(self, functions: dict[str, _Function]) -> None:
         self.use = ScriptUse()
@@ -85,7 +92,7 @@ class _Reader:
         self._followed.add((function.name, name))
         nodes = [node for statement in function.body for node in ast.walk(statement)]
         if function.decorator_list or any(_binds(node, name) for node in nodes):
-            self.use.is_complete = False  # the name may mean something else there
+            self.use.is_complete = False  # the name may refer to another object here
             return
         assigned = {
             node.attr
@@ -128,7 +135,10 @@ class _Reader:
 
 
 def _members_of_answers(nodes: list[ast.AST], name: str, call: str) -> Iterator[ast.Attribute]:
-    """Where the answer to a call is read: at once, or by a variable that is given nothing else."""
+    """Yield each attribute access on the result of `await <name>.<call>(...)`.
+
+    The result may be used directly, or through a variable that is never assigned anything else.
+    """
 
     def is_answer(node: ast.AST) -> bool:
         awaited = node.value if isinstance(node, ast.Await) else None

@@ -1,4 +1,4 @@
-"""The nodes, contact plan and cables of a scenario, the same for every driver."""
+"""Construction of a scenario's nodes, contact plan and cables, which all drivers share."""
 
 from __future__ import annotations
 
@@ -21,49 +21,59 @@ from sim.scenario.own_functions import KEYS, function_rules
 from sim.scenario.schema import LinkRules, RosterKind, Scenario, Subset
 
 PLAN_MARGIN_NS = 10 * MINUTE
-"""The plan continues beyond the end of the run, so that routes near the end see later contacts."""
+"""Time by which the contact plan outlasts the run, so that late routes see future contacts."""
 
 CABLED_MAX = 2_000
-"""Members with cables. Each learns the links of all, so memory and time grow with the square."""
+"""Maximum number of members that have cables.
+
+Each such node learns the links of all others, so memory and time grow quadratically.
+"""
 
 GOSSIPING_MAX = 5_000
-"""Nodes that learn of each other by gossip, with the same growth."""
+"""Maximum number of nodes that discover each other by gossip, whose cost is quadratic."""
 
 LARGE_MESH_NODES = 250
-"""Larger meshes start with the roster of all, unless the scenario says otherwise: learning of each
-other takes 250 nodes some ten seconds of processor time, and 1,600 nine minutes."""
+"""Node count above which all nodes know each other from the start, unless `node.roster` is set.
+
+Discovery by gossip costs about ten seconds of CPU time for 250 nodes, and nine minutes for 1,600.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Topology:
-    """`names` are the nodes that run. Routers take the plan's other sites for absent.
-
-    Daemons predict from `sky` and `policy`; they are None for given contacts and for cables.
-    """
+    """The nodes of a scenario and the links that are possible between them."""
 
     names: tuple[str, ...]
+    """Names of the nodes that run. Routers treat the plan's other sites as absent."""
     kinds: tuple[Kind, ...]
     plan: ContactPlan | None
     sky: Sky | None = None
+    """The constellation from which daemons predict contacts; None for a mesh without orbits."""
     policy: LinkPolicy | None = None
+    """The link policy with which daemons predict contacts; None for a mesh without orbits."""
     cables: tuple[tuple[str, str, Duration], ...] = ()
+    """The permanent links, each as its two node names and its one-way delay in nanoseconds."""
     folder: Path = Path()
-    """Where the scenario's files are."""
+    """The folder that contains the scenario's files."""
     warnings: tuple[str, ...] = ()
 
     def is_site(self, name: str) -> bool:
-        """Whether the plan has a site of this name."""
+        """Return whether the contact plan has a satellite or station with this name."""
         return self.plan is not None and name in self.plan.names
 
     @property
     def stations(self) -> tuple[str, ...]:
-        """The nodes on the ground; all nodes if there are no orbits."""
+        """Names of the ground stations, or of all nodes if the mesh has no ground station."""
         pairs = zip(self.names, self.kinds, strict=True)
         return tuple(name for name, kind in pairs if kind == "ground") or self.names
 
 
 def build_topology(scenario: Scenario, folder: Path) -> Topology:
-    """Predict the topology of a scenario whose files are in `folder`. Raises ScenarioError."""
+    """Compute the nodes and the contact plan of a scenario whose files are in `folder`.
+
+    Raises:
+        ScenarioError: If the stations, orbits or link policy are invalid, or the mesh is too large.
+    """
     if scenario.members:
         _check_size(scenario, len(scenario.members))
         return _with_routing(_topology_of_members(scenario), scenario.link, folder)
@@ -72,7 +82,7 @@ def build_topology(scenario: Scenario, folder: Path) -> Topology:
     sky = loaded.sky
     kinds = dict(zip(sky.names, sky.kinds, strict=True))
     satellites = tuple(name for name in sky.names if kinds[name] == "satellite")
-    if not scenario.catalog:  # `_sky` has selected those of a catalogue
+    if not scenario.catalog:  # for a catalogue, `_sky` has already applied the subset
         satellites = _subset(scenario.subset, satellites)
     names = (*satellites, *(station.name for station in sky.stations))
     _check_size(scenario, len(names))
@@ -91,7 +101,11 @@ def build_topology(scenario: Scenario, folder: Path) -> Topology:
 
 
 def roster_of(scenario: Scenario, nodes: int) -> RosterKind:
-    """The roster that nodes start with. One that asks when all know each other has them learn."""
+    """Return which other nodes each node knows at the start, in a mesh of `nodes` nodes.
+
+    An explicit `node.roster` takes precedence. Otherwise large meshes get `all`, unless the
+    scenario expects a `known_*` metric, which measures discovery by gossip.
+    """
     if scenario.node.roster is not None:
         return scenario.node.roster
     is_asked = any(clause.startswith("known_") for clause in scenario.expect)
@@ -101,17 +115,20 @@ def roster_of(scenario: Scenario, nodes: int) -> RosterKind:
 def _check_size(scenario: Scenario, nodes: int) -> None:
     cabled = len({name for cable in scenario.cables for name in cable.between})
     if cabled > CABLED_MAX:
-        message = f"{cabled:,} members have cables, at most {CABLED_MAX:,} may"
+        message = f"{cabled:,} members have cables, but the limit is {CABLED_MAX:,}"
         raise ScenarioError(f'{message}: use [[contacts]], and roster = "all"', "members")
     if nodes > GOSSIPING_MAX and roster_of(scenario, nodes) != "all":
         message = (
-            f"{nodes:,} nodes would learn of each other by gossip, at most {GOSSIPING_MAX:,} may"
+            f"{nodes:,} nodes would learn of each other by gossip; the limit is {GOSSIPING_MAX:,}"
         )
         raise ScenarioError(f'{message}: set roster = "all" in [node]', "node.roster")
 
 
 def _topology_of_members(scenario: Scenario) -> Topology:
-    """Named nodes without orbits, joined by given contacts and cables. All count as satellites."""
+    """Build the topology of named nodes without orbits, from their explicit contacts and cables.
+
+    All members count as satellites, so all of them relay packets.
+    """
     names = scenario.members
     start = scenario.start
     if len(set(names)) < len(names):
@@ -123,9 +140,8 @@ def _topology_of_members(scenario: Scenario) -> Topology:
         begin = parse_duration(window.begin)
         finish = parse_duration(window.finish)
         if not begin < finish or a == b:
-            raise ScenarioError(
-                "a contact joins two members and ends after it begins", f"contacts[{number}]"
-            )
+            message = "a contact must join two different members, and end after it begins"
+            raise ScenarioError(message, f"contacts[{number}]")
         rows.append((a, b, start + begin, start + finish))
     cables = []
     for number, cable in enumerate(scenario.cables):
@@ -146,7 +162,7 @@ def _with_routing(topology: Topology, link: LinkRules, folder: Path) -> Topology
     if routing is None:
         return topology
     if topology.plan is None:
-        raise ScenarioError("a routing rule sees contacts, and no cables", "link.routing")
+        raise ScenarioError("a routing rule needs contacts: it does not see cables", "link.routing")
     try:
         return replace(topology, plan=check_rule(replace(topology.plan, routing=routing)))
     except MeshError as error:
@@ -187,7 +203,7 @@ def _subset(subset: Subset, names: tuple[str, ...]) -> tuple[str, ...]:
 
 
 def _policy(link: LinkRules, sky: Sky, folder: Path) -> LinkPolicy:
-    """The sky's own policy, with the values that the scenario sets."""
+    """Return the constellation's default link policy with the scenario's overrides applied."""
     others = (*KEYS, "loss", "lost_frames")
     rules = {
         name: getattr(link, name) for name in LinkRules.__struct_fields__ if name not in others

@@ -1,4 +1,4 @@
-"""Files and specs of a scenario's jobs and services; which node holds most of their shards."""
+"""Synthetic input files and specs for the jobs and services of a scenario."""
 
 from __future__ import annotations
 
@@ -13,22 +13,26 @@ from sim.engine.random_streams import random_stream
 from sim.scenario.actions import Serve, Submit
 
 UNFINISHED = (Phase.OFFERED, Phase.HELD)
+"""The phases in which a shard is assigned to a node but has no result yet."""
 
 
 def job_files(seed: int, submit: Submit, number: int) -> tuple[list[bytes], bytes]:
-    """The input files of a job's shards, and its model. No two files are equal."""
+    """Generate the input file of each shard and the model file for the run's `number`-th job.
+
+    The contents are pseudo-random, determined by the seed, and differ from file to file.
+    """
     inputs = [_file(seed, submit.input_bytes, number, shard) for shard in range(submit.shards)]
     return inputs, _file(seed, submit.model_bytes, number, "model")
 
 
 def _file(seed: int, size: int, *key: int | str) -> bytes:
-    """Eight bytes of the file's own, repeated."""
+    """Generate a file of `size` bytes by repeating eight random bytes derived from seed and key."""
     head = random_stream(seed, "file", *key).randbytes(8)
     return (head * (size // 8 + 1))[:size]
 
 
 def modelled_job(submit: Submit, sink: NodeId, inputs: list[Cid], model: Cid) -> JobSpec:
-    """A job whose shards run for as long as estimated."""
+    """Build the spec of a simulated job, whose shards run for exactly their estimated time."""
     rows = submit.stages - 1 + submit.gather
     stage = StageSpec("next", "onnx", model, estimate_s=submit.estimate_s, limits=_limits(submit))
     return JobSpec(
@@ -46,7 +50,10 @@ def modelled_job(submit: Submit, sink: NodeId, inputs: list[Cid], model: Cid) ->
 
 
 def modelled_service_turn(seed: int, serve: Serve) -> tuple[JobSpec, bytes]:
-    """A turn of a service, which runs for as long as estimated, and its program."""
+    """Return the job spec for one turn of a simulated service, and the service's program file.
+
+    A turn runs for exactly its estimated time.
+    """
     program = _file(seed, serve.program_bytes, "service", serve.name)
     turn = JobSpec(
         serve.name,
@@ -67,7 +74,7 @@ def _shards(submit: Submit, inputs: list[Cid]) -> tuple[ShardSpec, ...]:
     width = submit.shards
     shards = [ShardSpec(cid) for cid in inputs]
     for index in range(width, width * submit.stages):
-        # The command makes its output differ from that of the shard before it.
+        # A distinct command makes this shard's output differ from its predecessor's.
         shards.append(
             ShardSpec(command=(str(index),), stage=index // width, takes=(index - width,))
         )
@@ -78,7 +85,10 @@ def _shards(submit: Submit, inputs: list[Cid]) -> tuple[ShardSpec, ...]:
 
 
 def busiest_holder(jobs: Iterable[JobView], name_of: Callable[[NodeId], str]) -> str:
-    """The node that holds the most unfinished shards, ties by name; "" if no node holds any."""
+    """Return the name of the node with the most unfinished shards, or "" if no node has any.
+
+    Ties go to the name that sorts first.
+    """
     held: Counter[str] = Counter()
     for job in jobs:
         for shard in job.shards:

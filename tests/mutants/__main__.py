@@ -1,4 +1,7 @@
-"""python -m tests.mutants [NAME...] [--seeds N] [--jobs N]: which planted bug is caught, where."""
+"""Run mutation tests, and report the seed and the invariant that catch each planted bug.
+
+Usage: python -m tests.mutants [NAME...] [--seeds N] [--jobs N]
+"""
 
 from __future__ import annotations
 
@@ -28,7 +31,8 @@ def main() -> int:
     with ProcessPoolExecutor(options.jobs, multiprocessing.get_context("spawn")) as pool:
         hunts = {name: pool.submit(hunt, name, range(options.seeds)) for name in names}
         for name, future in hunts.items():
-            catch, mutant = future.result(), MUTANTS[name]
+            catch = future.result()
+            mutant = MUTANTS[name]
             survivors += catch.seed is None
             seed = "[red]survived[/red]" if catch.seed is None else str(catch.seed)
             table.add_row(name, seed, str(catch.tried), catch.invariant, mutant.does, mutant.where)

@@ -1,4 +1,4 @@
-"""The seed that catches each planted bug; these seeds are worth a run at every change."""
+"""The fuzzing seeds that are known to catch each planted bug, which are run on every change."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ CAUGHT_AT = {
     "sources-not-authenticated": 10,
     "marks-without-content": 19,
 }
-"""Seeds of the swarm that soon violate an invariant. `make mutants` searches 200 seeds for each."""
+"""A seed that quickly violates an invariant, for each mutant. `make mutants` searches 200 seeds."""
 
 SEEDS = tuple(sorted(set(CAUGHT_AT.values())))
-"""`tests/sim/test_fuzz.py` shows that the invariants hold on these seeds without a planted bug."""
+"""The distinct catching seeds. `tests/sim/test_fuzz.py` checks that they pass without mutants."""

@@ -1,4 +1,4 @@
-"""Bugs in a node's budget of energy."""
+"""Planted bugs in a node's energy budget."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from meshd.power.solar_supply import SolarSupply
 from tests.mutants.registry import mutant
 
 
-@mutant("a node forgets that the night goes on after the work", solar_supply, "worst_case")
+@mutant("the budget ignores the eclipse that remains after a shard", solar_supply, "worst_case")
 def no_night_ahead(original):
     return lambda craft, state, loads, light: WorstCase(state.charge_j, state.temperature_k)
 

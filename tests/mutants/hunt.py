@@ -1,4 +1,4 @@
-"""Hunt: run the swarm over a mutant until an invariant breaks."""
+"""The search for a fuzzing seed at which a mutant violates an invariant."""
 
 from __future__ import annotations
 
@@ -18,17 +18,17 @@ import tests.mutants.records
 import tests.mutants.replication
 import tests.mutants.services
 import tests.mutants.stages
-import tests.mutants.trust  # noqa: F401 - importing registers
+import tests.mutants.trust  # noqa: F401 - the imports register the mutants
 from sim.fuzz.seed_run import SeedResult, run_seed
 from tests.mutants.registry import MUTANTS
 
-ITSELF = ("TypeError", "AttributeError", "NameError")
-"""What a mutant raises that was left behind by the code it changes: no invariant has caught it."""
+STALE_MUTANT_ERRORS = ("TypeError", "AttributeError", "NameError")
+"""Exceptions that mean that a mutant no longer fits the code it patches, not that it was caught."""
 
 
 @dataclass(frozen=True, slots=True)
 class Catch:
-    """`seed` is None for a survivor."""
+    """The result of hunting one mutant. `seed` is None if the mutant survived all `tried` seeds."""
 
     mutant: str
     seed: int | None
@@ -37,14 +37,18 @@ class Catch:
 
 
 def hunt(name: str, seeds: Iterable[int]) -> Catch:
-    """The first seed whose run violates an invariant."""
+    """Run seeds with the named mutant planted, and stop at the first one that violates an
+    invariant.
+    """
     mutant = MUTANTS[name]
     tried = 0
     for seed in seeds:
         tried += 1
         violation = _orders_differ(name, seed) if mutant.order else _trial(name, seed).violated
         crash = violation.partition(" in ")[0]
-        assert crash not in ITSELF, f"{name} does not fit the code any more: {violation}"
+        assert crash not in STALE_MUTANT_ERRORS, (
+            f"{name} does not fit the code any more: {violation}"
+        )
         if violation:
             return Catch(name, seed, violation, tried)
     return Catch(name, None, "", tried)
@@ -60,8 +64,9 @@ def trace_of(name: str, seed: int) -> str:
 
 
 def _orders_differ(name: str, seed: int) -> str:
-    """Two processes that hash strings differently make two traces of one seed."""
-    previous, hashes = os.environ.get("PYTHONHASHSEED"), set()
+    """Run a seed under two values of PYTHONHASHSEED; return a violation if the traces differ."""
+    previous = os.environ.get("PYTHONHASHSEED")
+    hashes = set()
     for number in (1, 2):
         os.environ["PYTHONHASHSEED"] = str(number)
         try:

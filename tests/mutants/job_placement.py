@@ -1,4 +1,4 @@
-"""Bugs in the placement of shards."""
+"""Planted bugs in the placement of shards."""
 
 from __future__ import annotations
 

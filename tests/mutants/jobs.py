@@ -1,4 +1,4 @@
-"""Bugs in jobs, leases, results and blobs."""
+"""Planted bugs in jobs, leases, results and blobs."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def delivery_not_persisted(original):
     return delivered
 
 
-@mutant("a result is called stored before its row is on disk", Sink, "on_blob_stored")
+@mutant("a result is reported as stored before its row is on disk", Sink, "on_blob_stored")
 def result_stored_before_persisted(original):
     def stored(self, cid, now):
         return sorted(original(self, cid, now), key=lambda e: isinstance(e, Persist))
@@ -53,7 +53,7 @@ def result_stored_before_persisted(original):
     return stored
 
 
-@mutant("a message of an older lease counts", coordinating, "_refusal")
+@mutant("a message from an older lease epoch is accepted", coordinating, "_refusal")
 def no_lease_epoch_check(original):
     def refusal(job, source, message):
         code = original(job, source, message)
@@ -103,7 +103,7 @@ def lease_not_renewed(original):
     return renew
 
 
-@mutant("the sink is told once that a result waits", leasing, "DELIVERY_NS")
+@mutant("the announcement of a result to the sink is never retried", leasing, "DELIVERY_NS")
 def result_announced_once(original):
     return 1 << 60
 
@@ -156,7 +156,7 @@ def fetch_deadline_lost(original):
     return lambda self: None
 
 
-@mutant("the first output of a checked shard counts", verification, "majority_output")
+@mutant("verification accepts a shard's first output", verification, "majority_output")
 def first_output_accepted(original):
     return lambda copies, agree, tolerance=0.0: next((copy.output for copy in copies), None)
 
@@ -166,7 +166,7 @@ def copies_together(original):
     return lambda job, number: job.watches[number].declined
 
 
-@mutant("checkpoints of a shard stay when they are needed no more", Checkpoints, "drop")
+@mutant("a shard's checkpoints are never released", Checkpoints, "drop")
 def checkpoints_for_ever(original):
     def drop(self, job, shard):
         original(self, job, shard)

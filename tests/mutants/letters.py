@@ -1,4 +1,4 @@
-"""Bugs in letters."""
+"""Planted bugs in the delivery of letters."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def acknowledged_before_stored(original):
     return handle
 
 
-@mutant("a letter that arrives again is read again", Mailbox, "_known_row")
+@mutant("a duplicate letter is delivered again", Mailbox, "_known_row")
 def read_twice(original):
     return lambda self, stored: None
 
@@ -35,7 +35,7 @@ def no_order(original):
     return lambda self, posted: posted.letter
 
 
-@mutant("a letter without a receipt is not sent again", LetterOutbox, "wake")
+@mutant("an unacknowledged letter is never retransmitted", LetterOutbox, "wake")
 def letter_sent_once(original):
     def wake(self, now):
         for name, sending in self._sending.items():

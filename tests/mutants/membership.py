@@ -1,4 +1,4 @@
-"""Bugs in membership and heartbeats."""
+"""Planted bugs in membership and heartbeats."""
 
 from __future__ import annotations
 
@@ -11,14 +11,12 @@ from meshd.routing.router import Router
 from tests.mutants.registry import mutant
 
 
-@mutant("the end of a contact is taken for silence", Membership, "_on_link_lost")
+@mutant("the planned end of a contact counts as a failure", Membership, "_on_link_lost")
 def contact_end_taken_for_silence(original):
     return lambda self, lost, now: original(self, replace(lost, expected=False), now)
 
 
-@mutant(
-    "a node is gone when one neighbour suspects it, though others hear it", Router, "is_reachable"
-)
+@mutant("one neighbour's suspicion declares a reachable node dead", Router, "is_reachable")
 def suspect_taken_for_gone(original):
     return lambda self, node, now, wait_ns: False
 

@@ -1,4 +1,4 @@
-"""Bugs in links, custody and routes."""
+"""Planted bugs in links, custody transfer and routing."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def hop_not_counted(original):
     return lambda self, packet, now: packet
 
 
-@mutant("a packet that has expired is sent on", Forwarder, "_route")
+@mutant("an expired packet is forwarded", Forwarder, "_route")
 def expiry_ignored(original):
     def route(self, custody, now):
         return original(self, custody, min(now, custody.packet.expires_at - 1))
@@ -46,12 +46,12 @@ def expiry_ignored(original):
     return route
 
 
-@mutant("a packet that was not accepted is never sent again", forwarding, "ACK_MARGIN_NS")
+@mutant("an unacknowledged packet is never retransmitted", forwarding, "ACK_MARGIN_NS")
 def retry_never(original):
     return HOUR
 
 
-@mutant("the destination forgets what has arrived", Forwarder, "_deliver")
+@mutant("the destination does not suppress duplicates", Forwarder, "_deliver")
 def no_duplicate_suppression(original):
     def deliver(self, packet):
         self._delivered.clear()
@@ -94,7 +94,7 @@ def flight_never_counted_down(original):
     return unsend
 
 
-@mutant("a relay makes every packet urgent", Forwarder, "_stamp")
+@mutant("a relay gives every packet the highest priority", Forwarder, "_stamp")
 def bulk_before_control(original):
     def stamp(self, packet, now):
         return replace(original(self, packet, now), priority=Priority.CONTROL)
@@ -102,7 +102,7 @@ def bulk_before_control(original):
     return stamp
 
 
-@mutant("every frame is as urgent as the next", Neighbours, "send")
+@mutant("all frames are sent with the same priority", Neighbours, "send")
 def no_priorities(original):
     def frame(self, node, message):
         return [SendFrame(effect.link, effect.frame) for effect in original(self, node, message)]
@@ -110,7 +110,7 @@ def no_priorities(original):
     return frame
 
 
-@mutant("any amount is sent to one neighbour at once", CustodyStore, "is_window_full")
+@mutant("the send window to a neighbour is unlimited", CustodyStore, "is_window_full")
 def no_flight_bound(original):
     return lambda self, node, packet: False
 
@@ -135,15 +135,15 @@ def down_for_ever(original):
     return changed
 
 
-@mutant("a contact that ended leaves its deadline", Router, "_forget_ended")
+@mutant("the deadline of an ended contact is never cleared", Router, "_forget_ended")
 def deadline_in_the_past(original):
     return lambda self, now: []
 
 
-@mutant("a dial that failed is not tried again", DialBackoff, "failed")
+@mutant("a failed dial is not retried", DialBackoff, "failed")
 def dial_once(original):
-    def put_off(self, node, now, *, barred):
-        original(self, node, now, barred=barred)
+    def failed(self, node, now, **options):
+        original(self, node, now, **options)
         self._at[node] = now + HOUR
 
-    return put_off
+    return failed

@@ -1,4 +1,4 @@
-"""Bugs in gossip."""
+"""Planted bugs in gossip."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def future_statements_accepted(original):
     return 1 << 62
 
 
-@mutant("numbers are used that were never reserved", Gossip, "_reserve")
+@mutant("sequence numbers are used without being reserved", Gossip, "_reserve")
 def no_reservation(original):
     return lambda self: []
 
@@ -59,7 +59,7 @@ def marks_without_sequence(original):
 
 @mutant("digests do not see the content of a statement", rosters, "_read")
 def marks_without_content(original):
-    """Hashes of tag and sequence alone."""
+    """Compute a statement's digest hash from its tag and sequence number only."""
 
     def read(data, signature):
         entry = original(data, signature)

@@ -1,6 +1,6 @@
-"""Planted bugs: each is a small change to a node that the swarm must notice.
+"""The registry of mutants: small, deliberate bugs in a node that the fuzzer must detect.
 
-A feature with a guarantee comes with the bug that breaks it.
+A feature that gives a guarantee also adds a mutant that breaks that guarantee.
 """
 
 from __future__ import annotations
@@ -16,21 +16,30 @@ Make: TypeAlias = Callable[[Callable[..., Any]], Callable[..., Any]]
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """A bug, what it does, and where it sits."""
+    """A deliberate bug: its description, its location, and a context manager that plants it."""
 
     name: str
     does: str
     where: str
     plant: Callable[[], AbstractContextManager[None]]
     order: bool = False
-    """It shows only when two processes with other hash seeds compare their traces."""
+    """Whether the bug is nondeterminism, found only by comparing traces across hash seeds."""
 
 
 MUTANTS: dict[str, Mutant] = {}
+"""All registered mutants by name. Importing a module of mutants adds its entries."""
 
 
 def mutant(does: str, owner: Any, name: str, *, order: bool = False) -> Any:
-    """Register the decorated function, which takes the original and returns its replacement."""
+    """Return a decorator that registers a mutant of the attribute `name` of a class or module.
+
+    The decorated function takes the attribute's original value and returns its replacement. The
+    function's name, with hyphens for underscores, becomes the mutant's name.
+
+    Args:
+        does: A description of the bug, for the report.
+        order: Whether the bug shows only when traces under different hash seeds are compared.
+    """
 
     def register(make: Make) -> Make:
         key = make.__name__.replace("_", "-")
@@ -44,7 +53,7 @@ def mutant(does: str, owner: Any, name: str, *, order: bool = False) -> Any:
 
 @contextmanager
 def planted(owner: Any, name: str, make: Make) -> Iterator[None]:
-    """Plant the bug, and remove it again."""
+    """Replace an attribute of `owner` by `make(original)` for the duration of the `with` block."""
     missing = object()
     previous = vars(owner).get(name, missing)
     original = getattr(builtins, name) if hasattr(builtins, name) else getattr(owner, name)

@@ -1,4 +1,4 @@
-"""Bugs in the replication of jobs."""
+"""Planted bugs in the replication of jobs."""
 
 from __future__ import annotations
 

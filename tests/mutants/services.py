@@ -1,4 +1,4 @@
-"""Bugs in services."""
+"""Planted bugs in stateful services."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bugs in jobs whose shards work on each other's outputs."""
+"""Planted bugs in multi-stage jobs, whose shards consume each other's outputs."""
 
 from __future__ import annotations
 

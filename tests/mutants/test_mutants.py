@@ -1,4 +1,4 @@
-"""Planted bugs are caught at their recorded seeds; `make mutants` searches for others."""
+"""Tests that each planted bug is caught at its recorded seed. `make mutants` finds new seeds."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bugs in the trust of a node."""
+"""Planted bugs in a node's checks of certificates and permissions."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def certificate_of_another(original):
 
 
 class _Any(str):
-    """A name that is every name."""
+    """A string that compares equal to every value, which defeats a check of a node's id."""
 
     def __eq__(self, other):
         return True

@@ -1,4 +1,4 @@
-"""Durable packets: what a relay accepted outlives the relay's crash."""
+"""Tests that a durable packet which a relay has acknowledged survives the relay's crash."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from sim.world import World, WorldOptions, post_letter
 
 
 def carried_over_a_crash(durable: bool) -> World:
-    """A packet that waits at n1 for a contact, while n1 is killed and started again."""
+    """Run a world in which n1 crashes and restarts while it holds a packet for a later contact."""
     world = planned((0, 1, 0, 1_000), (1, 2, 0, 8), (1, 2, 60, 120))
     world.run_for(10 * SECOND)
     world.send("n0", "n2", b"hello", lifetime_ns=300 * SECOND, durable=durable)
@@ -48,7 +48,7 @@ def test_only_the_acknowledgement_of_a_durable_packet_waits_for_the_disk() -> No
 
 
 def test_a_packet_is_in_custody_once_what_it_is_made_of_is_on_disk() -> None:
-    """Else it could leave before, with a link that becomes ready within the commit."""
+    """A packet in custody earlier could leave over a link that comes up during the commit."""
     world = cabled("ab", physics=WorldOptions(commit_ns=50 * MILLISECOND))
     world.run_for(10 * SECOND)
     post_letter(world, "a", "b", b"hello")
@@ -60,7 +60,7 @@ def test_a_packet_is_in_custody_once_what_it_is_made_of_is_on_disk() -> None:
 
 
 def test_letters_fare_alike_on_a_heap_and_among_whole_daemons() -> None:
-    """A relay is killed under a stream of them, and comes back."""
+    """Compare the heap and full drivers on a stream of letters whose relay crashes and restarts."""
     document = open_scenario("letters")
     heap, full = (run_experiment(document, driver, 1) for driver in ("heap", "full"))
     assert compare_outcomes(heap, full).differences == []

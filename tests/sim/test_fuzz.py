@@ -1,4 +1,4 @@
-"""The swarm in small: drawn scenarios hold every promise, write as TOML, and shrink."""
+"""Tests of the fuzzer: random scenarios satisfy all invariants, round-trip as TOML, and shrink."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from tests.mutants.hunt import MUTANTS
 
 @pytest.mark.long
 def test_every_promise_holds_in_drawn_meshes():
-    """Those in which planted bugs are caught; `make long` runs 5,000 seeds."""
+    """Run the seeds that catch planted bugs, without the bugs. `make long` runs 5,000 seeds."""
     campaign = run_campaign(SEEDS, 2, lambda campaign: None)
     assert [(result.seed, result.details) for result in campaign.failed] == []
     assert campaign.seeds == len(SEEDS) > 30
@@ -70,7 +70,7 @@ def test_a_planted_bug_is_found_and_shrunk():
 
 
 def test_shrinking_neither_cuts_a_mesh_apart_nor_makes_it_longer(monkeypatch: pytest.MonkeyPatch):
-    """Every scenario with three members fails here."""
+    """Shrink with a stub runner under which every scenario with at least three members fails."""
     tried: list[Scenario] = []
 
     def fails(scenario: Scenario, seed: int, folder: Path) -> SeedResult:
@@ -104,7 +104,7 @@ def test_a_scenario_without_a_member_names_it_nowhere():
 def test_no_harm_is_done_after_liveness_begins():
     scenario = msgspec.structs.replace(generate_scenario(3).scenario, jobs=(), packets=())
     text = to_toml(scenario) + '\n[[timeline]]\nat = "61s"\ndo = "kill"\nnodes = "n0"\n'
-    with pytest.raises(ScenarioError, match="does harm after liveness"):
+    with pytest.raises(ScenarioError, match="must begin before liveness"):
         parse_scenario(text)
 
 

@@ -1,4 +1,4 @@
-"""Each law is broken once, by hand: a checker that never fires checks nothing."""
+"""Tests that violate the checker's rules on purpose, to show that each check can fire."""
 
 from __future__ import annotations
 
@@ -31,6 +31,7 @@ from sim.scenario.actions import Pause, Resume, Slow
 from sim.world import World
 
 LINK = LinkId(1)
+"""The id of the link that the `checkers` fixture brings up."""
 
 
 @pytest.fixture
@@ -101,7 +102,8 @@ def test_every_refusal_has_a_code(checkers: InvariantChecker, host: Host):
 
 
 def test_a_shard_is_delivered_once_and_a_job_ends_once(checkers: InvariantChecker, host: Host):
-    delivered, ended = ReportJob(JobId("j"), "delivered", 3), ReportJob(JobId("j"), "completed")
+    delivered = ReportJob(JobId("j"), "delivered", 3)
+    ended = ReportJob(JobId("j"), "completed")
     for report, law in ((delivered, "delivered once"), (ended, "ends once")):
         checkers.on_effect(host, report)
         with pytest.raises(Violation, match=law):
@@ -121,13 +123,14 @@ def test_a_packet_does_not_vanish():
 
 
 def test_a_parcel_is_given_up_when_each_payload_in_it_is() -> None:
-    """Nobody outside its source knows its own name."""
+    """A batch's source reports the loss of each payload, never the id of the batch itself."""
     world = cabled("ab")
     world.run_for(SECOND)
-    a, b = world.host("a"), world.host("b")
+    a = world.host("a")
+    b = world.host("b")
     world.partition(["b"])
     world.node("a").router.local_health.on_late_answer(10 * SECOND)
-    for number in range(3):  # the first goes alone
+    for number in range(3):  # the first payload is sent unbatched
         offer = (PacketId(f"p{number}"), b.id, "job", b"", 10 * SECOND)
         world.inject(a, PayloadOffered(*offer, priority=Priority.CONTROL))
     world.run_for(3 * SECOND)
@@ -136,8 +139,8 @@ def test_a_parcel_is_given_up_when_each_payload_in_it_is() -> None:
     assert world.node("a").forwarder.view() == ()
 
 
-def test_who_stood_still_while_it_worked_may_be_hot_until_it_has_cooled() -> None:
-    """Its battery was full all the time, which says nothing of its heat."""
+def test_a_node_paused_while_working_may_be_hot_until_it_has_cooled() -> None:
+    """The battery stays full throughout, which must not end the allowance for overheating."""
     world = World(1, start=START)
     always_light = replace(SPACECRAFT["bench"], lamp_period_ns=0)
     world.add("a", work=WorkPolicy(2, craft=always_light))

@@ -1,4 +1,4 @@
-"""Operators over a whole simulated mesh: sent away everywhere, moved everywhere, and caught up."""
+"""Tests of operators in a simulated mesh: revocations and orbit updates must reach every node."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ from sim.world import World, WorldOptions
 from tests.sim.sample_worlds import LIGHT, START, WORKER, cabled
 
 DAY = 24 * HOUR
+"""One day, in nanoseconds."""
+
 ONE = WorldOptions(operators=1, commit_ns=2_000_000)
+"""Options for a world with one operator, in which a commit takes 2 ms."""
 
 
 def operator_says(world: World, body: Body, sequence: int = 1) -> Record:
@@ -37,7 +40,10 @@ def knows(world: World, name: str, other: str) -> bool:
 
 
 def said(world: World, name: str) -> set[tuple[NodeId, int]]:
-    """What a node holds, by author and number; of itself a life has its own numbers."""
+    """Return the (author, sequence number) of each statement of other nodes that a node holds.
+
+    The node's own statements are left out, because their numbers change with each restart.
+    """
     mine = world.host(name).id
     return {(s.author, s.sequence) for s in world.node(name).gossip.view() if s.author != mine}
 
@@ -51,7 +57,7 @@ def test_a_mesh_under_an_operator_is_one() -> None:
     assert world.count_packets()["delivered"] == 1
 
 
-def test_who_is_revoked_has_no_link_in_all_the_mesh_a_second_later() -> None:
+def test_a_revoked_node_has_no_link_in_the_whole_mesh_a_second_later() -> None:
     world = cabled("ab", "bc", "cd", "de", "ea", physics=ONE)
     world.run_for(10 * SECOND)
     gone = world.host("c")
@@ -63,15 +69,15 @@ def test_who_is_revoked_has_no_link_in_all_the_mesh_a_second_later() -> None:
         assert not knows(world, name, "c")
     world.kill("b")
     world.restart("b")
-    world.run_for(20 * SECOND)  # it remembers, and c goes on dialling
+    world.run_for(20 * SECOND)  # b remembers the revocation while c keeps dialling
     assert world.node("b").neighbours.ready_link(gone.id) is None
     world.send("a", "d")
     world.run_for(10 * SECOND)
-    assert world.count_packets()["delivered"] == 1  # the other way round
+    assert world.count_packets()["delivered"] == 1  # routed around the other side of the ring
 
 
-def test_who_was_barred_by_nodes_far_away_begins_anew_with_them_too() -> None:
-    """Their clocks are slow, so they believe for a while what comes with an expired certificate."""
+def test_a_node_excluded_by_distant_nodes_is_admitted_by_them_again() -> None:
+    """The clocks of a and b are behind, so they briefly accept a certificate that has expired."""
     world = cabled("ab", "bc", physics=ONE)
     world.injector.table[Skew](Skew(nodes=("a", "b"), by="-5s"))
     world.run_for(10 * SECOND)
@@ -103,16 +109,17 @@ def test_a_manoeuvre_is_heard_once_by_every_node() -> None:
 
 @pytest.mark.long
 def test_a_node_that_was_away_for_a_day_catches_up_in_seconds() -> None:
-    """By the one address it was given: all that it had heard has expired meanwhile."""
+    """The node rejoins through its bootstrap address, because all its gossip state has expired."""
     world = World(3, start=START, physics=ONE)
     for name in "abcdef":
         world.add(name, work=WORKER)
     world.start()
     for a, b in ("ab", "bc", "cd", "de"):
         world.connect(a, b)
-    one, way = world.host("f"), world.host("a")
-    world.medium.add_cable(one.index, way.index, LIGHT)
-    world.inject(one, BootstrapAddressChanged(way.id, way.address))
+    one = world.host("f")
+    bootstrap = world.host("a")
+    world.medium.add_cable(one.index, bootstrap.index, LIGHT)
+    world.inject(one, BootstrapAddressChanged(bootstrap.id, bootstrap.address))
     world.run_for(20 * SECOND)
     assert all(knows(world, "f", other) for other in "abcde")
     world.kill("f")
@@ -123,7 +130,8 @@ def test_a_node_that_was_away_for_a_day_catches_up_in_seconds() -> None:
     world.inject(world.host("b"), RecordsLoaded((operator_says(world, Revocations((99,))),)))
     world.run_for(DAY)
     world.restart("f")
-    began, lacks = world.now, {("", 0)}
+    began = world.now
+    lacks = {("", 0)}
     while lacks:
         world.run_for(SECOND // 10)
         assert world.now - began < 6 * SECOND

@@ -1,4 +1,4 @@
-"""What the simulator found in the nodes: each was a bug once, and stays mended."""
+"""Regression tests for node bugs that the simulator found. Each docstring describes the bug."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from sim.world import World, WorldOptions
 
 
 def test_a_node_sleeps_while_its_dial_is_under_way():
-    """Mended: a retry that fell due during a dial woke the node without end."""
+    """Guard against a retry that falls due during a dial and wakes the node in a busy loop."""
     world = cabled("ab")
     world.run_for(SECOND)
     world.kill("b")
@@ -29,8 +29,11 @@ def test_a_node_sleeps_while_its_dial_is_under_way():
 
 
 def test_a_burst_larger_than_an_outbox_gets_through():
-    """7.6 MB held for one neighbour overflow its 4 MiB outbox, which ends the link before any
-    Accepted is back; the link comes up, all is sent again, and so for ever."""
+    """Guard against a livelock in which 7.6 MB for one neighbour overflow its 4 MiB outbox.
+
+    The overflow would close the link before any acknowledgement returns, and every reconnection
+    would retransmit the whole burst.
+    """
     world = cabled("ab")
     world.run_for(SECOND)
     for _ in range(40):
@@ -40,8 +43,11 @@ def test_a_burst_larger_than_an_outbox_gets_through():
 
 
 def test_a_packet_is_not_bounced_while_news_of_a_dead_relay_spreads():
-    """b knows that k is gone and sends the packet back to a, which does not know yet and sends it
-    to b again: 64 hops are used up before the next flush of gossip, 100 ms later."""
+    """Guard against a transient routing loop between nodes a and b after relay k dies.
+
+    b knows of the failure and returns the packet to a, which does not know yet and sends it to b
+    again. That would use up all 64 hops before the next gossip flush, 100 ms later.
+    """
     world = cabled("sa", "ab", "kb", "kd", "sx", "xy", "yz", "zw", "wd", delay_ns=MILLISECOND)
     world.run_for(5 * SECOND)
     world.kill("k")
@@ -54,7 +60,7 @@ def test_a_packet_is_not_bounced_while_news_of_a_dead_relay_spreads():
 
 
 def test_a_service_keeps_its_state_while_the_disk_is_full():
-    """A failed turn let go of the state before the next had asked for it: nobody had it then."""
+    """Guard against a failed turn releasing the service's state before the next turn pins it."""
     world = cabled("ab")
     world.run_for(12 * SECOND)
     turn, program = modelled_service_turn(1, Serve(source="a", name="count", estimate_s=0.5))
@@ -70,7 +76,10 @@ def test_a_service_keeps_its_state_while_the_disk_is_full():
 
 @pytest.mark.long
 def test_work_that_nobody_has_power_for_is_not_offered_all_the_time():
-    """All had declined, and were asked again each second: 130 events a second for two shards."""
+    """Guard against offering shards every second to nodes that have all declined them.
+
+    That would cost 130 events a second for two shards.
+    """
     craft = replace(SPACECRAFT["bench"], lamp_period_ns=HOUR, lamp_night_ns=HOUR // 2)
     world = World(1, start=HOUR)
     for name in "abcdefgh":
@@ -86,10 +95,10 @@ def test_work_that_nobody_has_power_for_is_not_offered_all_the_time():
 
 
 def test_a_job_that_ends_before_its_guardians_answer_is_accepted_all_the_same():
-    """Who submitted it waited for ten seconds and was told that it was not."""
+    """Guard against the submitter of a finished job timing out after 10 s, as if not accepted."""
     world = cabled("ab", "bc")
     world.run_for(12 * SECOND)
-    world.injector.table[Swallow](Swallow(nodes=("b",)))  # c hears nothing of a
+    world.injector.table[Swallow](Swallow(nodes=("b",)))  # no packet from a reaches c
     job = submit(world, "a", "a", 1, 0.05)
     world.run_for(30 * SECOND)
     told = [report.what for _, report in world.recorder.jobs[job].steps]
@@ -97,8 +106,11 @@ def test_a_job_that_ends_before_its_guardians_answer_is_accepted_all_the_same():
 
 
 def test_a_result_is_announced_in_the_first_contact_with_its_sink():
-    """Ready lives 30 s, the way to the sink opens in 85: it is refused at once, and the book looks
-    again only after 2 x 85 + 20 s, when the contact is over."""
+    """Guard against missing a short contact because a result's announcement is retried too late.
+
+    The announcement lives 30 s and the path to the sink opens in 85 s, so it is refused at once. A
+    retry after 2 x 85 + 20 s would come after the contact has ended.
+    """
     world = planned((0, 1, 0, 1_000), (1, 2, 0, 10), (1, 2, 100, 130))
     world.run_for(12 * SECOND)
     job = submit(world, "n0", "n2", 2, 2.0)
@@ -109,7 +121,7 @@ def test_a_result_is_announced_in_the_first_contact_with_its_sink():
 
 
 def test_a_holder_whose_lease_went_to_another_is_told_so():
-    """It keeps the shard and its blobs, and says Finished every 2 s, for 600 s."""
+    """Guard against a stale holder keeping its shard and resending Finished every 2 s for 600 s."""
     world = cabled("ab", "bc")
     world.run_for(12 * SECOND)
     job = submit(world, "a", "a", 6, 8.0)
@@ -126,9 +138,11 @@ def test_a_holder_whose_lease_went_to_another_is_told_so():
 
 
 def test_a_job_larger_than_all_queues_waits_for_room():
-    """Once it was offered, declined and offered again within one instant, until the stack was
-    full; between nodes it went round 66 times a second. Two nodes with a slot each have room for
-    130 shards."""
+    """Guard against a busy loop of offers and refusals when all shard queues are full.
+
+    Within one node the loop would overflow the stack, and between nodes it would repeat 66 times a
+    second. Two nodes with one slot each can queue 130 shards.
+    """
     world = cabled("ab")
     world.run_for(12 * SECOND)
     job = submit(world, "a", "a", 300, 0.1)
@@ -170,8 +184,11 @@ def test_blobs_left_by_a_life_before_may_go_after_a_while():
 
 
 def test_what_a_node_said_of_its_links_in_a_life_before_is_said_anew():
-    """It had told all that a link was down; after its restart the link was up, so it had nothing to
-    tell, and everybody else kept away from that link for the 24 hours that its word lived."""
+    """Guard against a stale "link down" statement surviving its author's restart.
+
+    If the link is up after the restart, the node has no change to announce. Other nodes would then
+    avoid the link for the statement's lifetime of 24 hours.
+    """
     world = planned((0, 1, 0, 1_000), (1, 2, 0, 1_000), (0, 2, 0, 1_000), seed=3)
     world.run_for(3 * SECOND)
     world.medium.partitions.cut(1, 2)
@@ -188,8 +205,10 @@ def test_what_a_node_said_of_its_links_in_a_life_before_is_said_anew():
 
 
 def test_no_number_is_used_before_it_is_reserved_on_disk():
-    """While the first commit of a life was under way, links came up and records were sent; killed
-    in that instant, the next life said other things under the same numbers."""
+    """Guard against sending gossip records while a node's first commit is still in progress.
+
+    After a crash at that moment, the node would reuse their sequence numbers for other statements.
+    """
     world = cabled("ab", physics=WorldOptions(commit_ns=300 * MILLISECOND))
     world.run_for(250 * MILLISECOND)
     assert world.host("a").rows == {}
@@ -199,10 +218,13 @@ def test_no_number_is_used_before_it_is_reserved_on_disk():
     assert world.node("a").neighbours.view()[0].ready
 
 
-@pytest.mark.parametrize("apart", [10 * SECOND, 0], ids=["doubted before", "dead with it"])
+@pytest.mark.parametrize("apart", [10 * SECOND, 0], ids=["suspected before", "killed together"])
 def test_the_dead_do_not_rise_when_their_only_neighbour_starts_again(apart: int):
-    """It withdrew the doubts of its life before, or never had any, and had no reason to dial: who
-    was dead was alive to everybody for a day."""
+    """Guard against a dead node counting as alive for a day after its only neighbour restarts.
+
+    The restarted neighbour has withdrawn its old suspicion or never had one, and has no reason to
+    dial the dead node.
+    """
     world = cabled("ab", "cb")
     world.run_for(10 * SECOND)
     world.kill("c")
@@ -221,7 +243,7 @@ def test_the_dead_do_not_rise_when_their_only_neighbour_starts_again(apart: int)
 
 
 def test_a_shard_that_is_released_before_it_begins_never_does():
-    """Its order stood behind the rows of the shard before it, and the word to stop it did not."""
+    """Guard against the order to stop a shard overtaking its start, which waits for a commit."""
     world = World(1, start=START, physics=WorldOptions(commit_ns=300 * MILLISECOND))
     world.add("a", work=WorkPolicy(1))
     world.start()
@@ -239,7 +261,7 @@ def test_a_shard_that_is_released_before_it_begins_never_does():
 
 
 def test_a_node_whose_workers_crash_at_once_fails_no_job(monkeypatch: pytest.MonkeyPatch):
-    """It was idle again after 2 ms, and so the first choice for the same shard, three times."""
+    """Guard against a crashing node, idle again after 2 ms, getting the same shard three times."""
     run = HostExecutor.run
 
     def crash(self, shard):
@@ -259,11 +281,15 @@ def test_a_node_whose_workers_crash_at_once_fails_no_job(monkeypatch: pytest.Mon
 
 
 def test_a_blob_is_asked_for_again_as_soon_as_a_partition_has_healed():
-    """While it lasted, the plan had another way, minutes ahead: questions were lost, as they would
-    have expired before that, and the fetch waited for as long as an answer would have taken."""
+    """Guard against a fetch waiting minutes for the replies to requests that were dropped.
+
+    During the partition, the only planned path opens minutes later. Requests are dropped because
+    they would expire before that, so the fetch must not wait for that path's round trip.
+    """
     world = planned((0, 1, 0, 1_000), (1, 2, 0, 1_000), (0, 3, 400, 900), (2, 3, 400, 900))
     world.run_for(5 * SECOND)
-    source, fetcher = world.host("n0"), world.host("n2")
+    source = world.host("n0")
+    fetcher = world.host("n2")
     cid = source.blobs.put(b"a result")
     world.partition(["n2"])
     world.run_for(10 * SECOND)

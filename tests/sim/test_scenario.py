@@ -1,4 +1,4 @@
-"""Scenarios: mistakes are refused with their line, and the others run as written."""
+"""Tests that invalid scenarios are rejected with a line number, and valid ones run as written."""
 
 from __future__ import annotations
 
@@ -35,6 +35,8 @@ at = "5s"
 [expect]
 packets_delivered_min = 5
 """
+"""A small valid scenario, into which the tests substitute mistakes."""
+
 TIMELINE = """
 [[timeline]]
 at = "1s"
@@ -47,6 +49,8 @@ do = "kill"
 nodes = "iridium-2-2"
 [expect]
 """
+"""Two timeline entries, which the tests substitute for the `[expect]` header of `SMALL`."""
+
 cli = CliRunner()
 
 
@@ -58,7 +62,7 @@ def refusal(text: str) -> str:
 
 
 def staged(text: str) -> tuple[str, ...]:
-    """What is done when, in words."""
+    """Return the schedule of a scenario's TOML as "<seconds> <action type>" strings."""
     scenario = parse_scenario(text)
     steps = schedule_of(scenario, build_topology(scenario, Path()), 1)
     return tuple(
@@ -118,13 +122,13 @@ def test_a_bad_scenario_is_refused_with_what_and_where(was: str, becomes: str, s
         ("count = 5", 'count = 5\npairs = [["London", "Paris"]]', "at packets[0].pairs"),
     ],
 )
-def test_names_that_no_one_has_are_refused(was: str, becomes: str, says: str):
+def test_unknown_names_are_refused(was: str, becomes: str, says: str):
     with pytest.raises(ScenarioError) as caught:
         staged(SMALL.replace(was, becomes))
     assert says in caught.value.message
 
 
-def test_a_name_that_no_one_has_is_reported_with_file_and_line(tmp_path: Path):
+def test_an_unknown_name_is_reported_with_file_and_line(tmp_path: Path):
     path = tmp_path / "lost.toml"
     path.write_text(SMALL.replace("[expect]", TIMELINE.replace("2-2", "22-2")), encoding="utf-8")
     result = cli.invoke(app, ["run", "--no-out", str(path)])
@@ -145,6 +149,7 @@ async def experiment(mesh):
     await mesh.kill("a")
     await mesh.submit("b", "b", shards=2)
 '''
+"""A valid Python experiment, into which the tests substitute mistakes."""
 
 
 @pytest.mark.parametrize(
@@ -172,8 +177,12 @@ def test_a_mistake_in_a_python_experiment_is_reported_with_its_line(
     ("driver", "does", "says"),
     [
         ("full", 'do = "swallow"', "cannot 'swallow': its daemons are honest"),
-        ("real", 'do = "disturb"\nloss = 0.1', "cannot 'disturb': loopback TCP loses"),
-        ("full", 'do = "disturb"\nreorder = 0.1', "reorder: a TCP stream shows loss, burst, rate"),
+        ("real", 'do = "disturb"\nloss = 0.1', "cannot 'disturb': loopback TCP has no loss"),
+        (
+            "full",
+            'do = "disturb"\nreorder = 0.1',
+            "reorder: a TCP stream supports only loss, burst and rate",
+        ),
         ("full", 'do = "kill"\ntorn = true', "`torn` commits need a modelled disk"),
         ("real", 'do = "partition"\none_way = true', "carries nothing either way"),
     ],
@@ -200,7 +209,7 @@ def test_an_unknown_metric_is_refused_before_the_run(tmp_path: Path):
     assert "did you mean packets_delivered_min" in result.stderr
 
 
-def test_steps_come_in_order_and_what_lasts_ends():
+def test_steps_come_in_order_and_temporary_faults_end():
     assert staged(SMALL.replace("[expect]", TIMELINE)) == (
         *("1 Partition", "2 Kill", "4 Heal"),
         *("5 Send", "5.1 Send", "5.2 Send", "5.3 Send", "5.4 Send"),
@@ -235,6 +244,7 @@ light = "7ms"
 count = 3
 pairs = [["a", "b"]]
 """
+"""A scenario without orbits: three members, joined by one contact and one cable."""
 
 
 def test_a_laboratory_runs_and_its_packets_wait_for_the_contact(tmp_path: Path):
@@ -269,6 +279,7 @@ async def experiment(mesh):
     packet = await mesh.packet(name)
     mesh.measure("waited_s", packet.latency_ns / 1e9)
 '''
+"""A Python experiment that sends a packet during a partition, with a claim and a custom metric."""
 
 
 def test_a_python_experiment_runs_by_itself(tmp_path: Path):

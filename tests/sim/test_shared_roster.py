@@ -1,4 +1,4 @@
-"""A world whose nodes share a roster: all is known from the start, and only surprises are sent."""
+"""Tests of a mesh whose nodes share a roster from the start, and gossip only deviations from it."""
 
 from __future__ import annotations
 
@@ -12,11 +12,14 @@ from protocols.types import MICROSECOND, SECOND
 from sim.world import World, WorldOptions
 
 NOTHING = (Span(0, 0, 0, 0),)
+"""The spans of a gossip digest whose sender holds no statement beyond the roster."""
+
 ALL = WorldOptions(roster="all")
+"""Options for a world in which all nodes start with the roster of the whole mesh."""
 
 
 def spoken(world: World) -> list[Records | Digest]:
-    """Fill a list with all gossip sent from now on."""
+    """Return a list that collects every gossip message that is sent in the world from now on."""
     found: list[Records | Digest] = []
     trace = world.trace.add_effects
 

@@ -1,3 +1,5 @@
+"""Tests of `World`: determinism, link timing, gossip, loss, partitions and crashes."""
+
 from __future__ import annotations
 
 import os
@@ -17,12 +19,14 @@ from sim.scenario.workload import busiest_holder
 from sim.world import World, WorldOptions
 
 HERE = Path(__file__).parent
+"""The folder of this test module."""
+
 TRANSMISSION_NS = 600
-"""A hop's frame of up to 700 bytes at 10 Gb/s: the prediction leaves it out."""
+"""Serialisation delay of a 700-byte frame at 10 Gb/s, which route predictions do not include."""
 
 
 def busy(seed: int, queue: EventQueue | None = None) -> World:
-    """A bit of everything: packets, a ping, a job, a death, a return, loss."""
+    """Run and return a world with packets, a ping, a job, a crash, a restart and frame loss."""
     physics = WorldOptions(loss=0.02, drops_lost_frames=True)
     world = cabled("ab", "bc", "cd", "da", "eb", seed=seed, physics=physics, queue=queue)
     world.run_for(15 * SECOND)
@@ -40,7 +44,8 @@ def busy(seed: int, queue: EventQueue | None = None) -> World:
 
 
 def test_the_same_seed_gives_the_same_trace():
-    one, other = busy(7), busy(7)
+    one = busy(7)
+    other = busy(7)
     assert (one.trace.hash, one.events) == (other.trace.hash, other.events)
     assert one.trace.count > 1_000
 
@@ -83,8 +88,11 @@ def _hash_without_lines() -> str:
 # --- light and links --------------------------------------------------------------------------
 
 
-def test_a_link_is_up_after_sixteen_light_times_and_greeted_after_two_more():
-    """The handshakes of libp2p; the dialled end has it one earlier (tests/parity measures it)."""
+def test_a_link_is_up_after_sixteen_light_times_and_ready_after_two_more():
+    """The delay models libp2p's handshakes, as measured in tests/parity.
+
+    The end that was dialled has the link one light time earlier.
+    """
     world = cabled("ab", physics=WorldOptions(trace_lines_max=100))
     world.run_for(18 * LIGHT + MICROSECOND)
     ups = [line for line in world.trace.lines if LinkUp.__name__ + "(" in line]
@@ -101,7 +109,8 @@ def test_nodes_joined_only_by_standing_links_route_over_three_hops():
     packet = world.send("a", "d", b"x" * 100)
     ping = world.ping("d", "a")
     world.run_for(SECOND)
-    sent, pinged = world.recorder.sent[packet], world.recorder.sent[ping]
+    sent = world.recorder.sent[packet]
+    pinged = world.recorder.sent[ping]
     assert sent.path == ("a", "b", "c", "d")
     assert 3 * LIGHT <= (sent.latency_ns or 0) <= 3 * LIGHT + 3 * MICROSECOND
     assert 6 * LIGHT <= (pinged.latency_ns or 0) <= 6 * LIGHT + 6 * MICROSECOND
@@ -125,7 +134,7 @@ def test_latency_is_what_the_router_predicted_and_the_transmission():
 
 
 def test_a_packet_waits_for_the_next_contact():
-    # n2 has been met once: who has never had a link is unknown to all but its neighbours.
+    # n2 gets an early contact, because only its neighbours know a node that has never had a link.
     world = planned((0, 1, 0, 100), (1, 2, 0, 10), (1, 2, 30, 60))
     world.run_for(11 * SECOND)
     packet = world.send("n0", "n2", lifetime_ns=90 * SECOND)
@@ -136,7 +145,7 @@ def test_a_packet_waits_for_the_next_contact():
     assert len(world.node("n1").forwarder.view()) == 1
     assert world.count_packets()["held"] == 1
     world.run_until(START + 31 * SECOND)
-    # At its begin the contact is dialled and greeted, then the packet's own light time follows.
+    # The contact starts with a dial and a handshake, followed by the packet's own light time.
     assert sent.arrived_at is not None
     assert 0 <= sent.arrived_at - (START + 30 * SECOND + 18 * LIGHT) <= 2 * MICROSECOND
 
@@ -154,7 +163,7 @@ def test_nothing_departs_after_a_contact_has_ended():
 
 
 def test_an_outbox_that_overflows_ends_the_link(monkeypatch):
-    # Nodes keep well below 4 MiB by themselves (test_findings): a smaller outbox shows the end.
+    # Flow control keeps nodes well below 4 MiB (test_regressions), so shrink the outbox.
     monkeypatch.setattr("sim.engine.medium.OUTBOX_BYTES_MAX", 300_000)
     world = cabled("ab")
     world.run_for(SECOND)
@@ -176,7 +185,7 @@ def test_gossip_levels_all_tables_within_two_seconds():
         assert host.node is not None
         held = {(said.author, type(said.body).__name__) for said in host.node.gossip.view()}
         assert held == {(node, "Presence") for node in sites}
-        assert host.node.scheduler.loads.view(world.now).keys() == sites  # as presences foretell
+        assert host.node.scheduler.loads.view(world.now).keys() == sites  # derived from presences
 
 
 # --- loss and partition -----------------------------------------------------------------------
@@ -214,11 +223,11 @@ def test_a_partition_is_noticed_and_heals():
     assert world.recorder.sent[again].arrived_at is not None
 
 
-# --- deaths and returns -----------------------------------------------------------------------
+# --- crashes and restarts ---------------------------------------------------------------------
 
 
 def test_a_packet_is_re_routed_around_a_relay_that_dies():
-    # b wants its links itself: the others do not dial it when it is gone.
+    # b dials both of its links, so the other nodes do not redial it after it is killed.
     world = cabled("ba", "bd", "ac", "ce", "ed")
     world.run_for(3 * SECOND)
     packet = world.send("a", "d")
@@ -292,7 +301,7 @@ def test_a_slow_commit_loses_what_was_not_yet_written():
     world.kill("a")
     world.restart("a")
     world.run_for(5 * SECOND)
-    # Nothing was acknowledged: the report waits behind the row.
+    # The job was never acknowledged, because the report waits until its row is committed.
     assert world.recorder.jobs[job].reports["accepted"] == 0
     assert world.job(job) is None
 
@@ -322,7 +331,7 @@ def test_a_deadline_that_was_kept_is_the_one_that_would_be_worked_out():
 
 
 def test_real_keys_decide_as_modelled_ones_do():
-    """Signatures differ, and so do hashes; nobody decides otherwise."""
+    """The signature scheme changes signatures and hashes, but no decision of a node."""
     told = []
     for crypto in ("modelled", "ed25519"):
         world = cabled("ab", "bc", physics=WorldOptions(signatures=crypto))
