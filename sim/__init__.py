@@ -1,0 +1,12 @@
+"""The meshd simulator, and the `meshsim` tools that are built on it.
+
+A scenario (`scenario`) describes a mesh, a workload and faults. `experiment` runs it under one of
+three `drivers`; the fastest of them builds a `world` from the discrete-event `engine`. During such
+a run, `faults` injects failures and `invariants` checks correctness. `outcomes` records what
+happened, `report` writes it to a folder, and `results` loads that folder for analysis.
+
+`sweep` repeats a scenario over parameters and seeds, and `fuzz` generates random scenarios.
+`benchmarks` compares meshd's algorithms with alternatives, and `research` studies constellations.
+`replay` re-executes a daemon's recording. `cli` is the `meshsim` command line, and the
+`experiments` folder holds the bundled scenarios.
+"""

@@ -1,4 +1,8 @@
-"""Replay: a recorded life lived again. The same node, given the same events, wants the same."""
+"""Deterministic replay of a daemon's recording.
+
+A node is deterministic: given the same events, it returns the same effects. This module feeds the
+recorded events to a new node and reports the first effect that differs from the recording.
+"""
 
 from __future__ import annotations
 
@@ -27,61 +31,77 @@ from protocols.record import Verifier
 from protocols.types import Instant, NodeId
 
 SHOWN_MAX = 400
-"""Characters of an event or effect that are shown."""
+"""Maximum number of characters of an event or effect that are shown in a `Divergence`."""
 
 
 class Divergence(msgspec.Struct, frozen=True):
-    """Where a replay first goes another way: at an event, counted from 1, and its effect."""
+    """The first point at which a replay differs from the recording."""
 
     number: int
+    """The position of the event in the recording, counted from 1."""
     at: Instant
     event: str
     effect: int
-    """Counted from 1; 0 when it is not an effect that differs."""
+    """The position of the differing effect, counted from 1, or 0 if something else differs."""
     recorded: str
+    """A description of what the node did when it was recorded."""
     replayed: str
+    """A description of what the node did in the replay."""
 
 
 class ReplayResult(msgspec.Struct, frozen=True):
-    """What a replay found."""
+    """The result of a replay: how much was replayed, and the first difference, if any."""
 
     header: RecordingHeader
     events: int
     effects: int
     signatures: int
     first: Instant
+    """The time of the first event that replayed identically."""
     last: Instant
+    """The time of the last event that replayed identically."""
     ended: str
-    """"stopped" or "full" as it says itself; "cut" when it says nothing; "failed" at a fault."""
+    """How the recording ends.
+
+    "stopped" and "full" come from the recording's end marker, and "cut" means that no marker was
+    read. "failed" means that the node raised an exception, both when recorded and in the replay.
+    """
     difference: Divergence | None
 
     @property
     def same(self) -> bool:
+        """Whether the replay matched the recording."""
         return self.difference is None
 
 
 def replay_recording(
     data: bytes, verifier: Verifier, routing: UserFunction | None = None
 ) -> ReplayResult:
-    """Live a recording again, up to its end or the first difference.
+    """Replay a recording up to its end or the first difference.
 
-    `verifier` knows the signatures of the mesh it was made in, and `routing` is its rule: a
-    recording holds no code. Raises InputError with a code when the recording cannot be read, saying
-    how far it went.
+    Args:
+        data: The contents of the recording file.
+        verifier: Verifies the signatures of the mesh in which the recording was made.
+        routing: The custom routing rule that the daemon used, if any. Recordings contain no code,
+            so the caller has to supply it.
+
+    Raises:
+        InputError: If the recording cannot be read, or needs a different routing rule. After the
+            header, the message says how many events were replayed before the error.
     """
     entries = read(data)
     header = next(entries)
     assert isinstance(header, RecordingHeader)
-    life = Replayer(header, verifier)
+    replayer = Replayer(header, verifier)
     try:
-        for at, event, entry in events_of(life.watch(entries)):
-            life.replay_event(_with_routing(event, routing), at, entry)
-            if life.difference is not None or life.ended == "failed":
+        for at, event, entry in events_of(replayer.watch(entries)):
+            replayer.replay_event(_with_routing(event, routing), at, entry)
+            if replayer.difference is not None or replayer.ended == "failed":
                 break
     except InputError as error:
-        message = f"{error.message}; the {life.events} events before it replay the same"
+        message = f"{error.message}; the {replayer.events} events before it replay the same"
         raise InputError(error.code, message) from None
-    return life.verdict()
+    return replayer.verdict()
 
 
 def _with_routing(event: Event, routing: UserFunction | None) -> Event:
@@ -91,13 +111,17 @@ def _with_routing(event: Event, routing: UserFunction | None) -> Event:
     if digest is None:
         return event
     if routing is None or routing.digest != digest:
-        advice = "name that file, unchanged, with --routing FILE.py:FUNCTION"
-        raise InputError("bad-function", f"it routed by a rule of its own ({digest}): {advice}")
+        problem = f"the recorded daemon used a custom routing rule ({digest})"
+        advice = "pass the same, unmodified file with --routing FILE.py:FUNCTION"
+        raise InputError("bad-function", f"{problem}: {advice}")
     return PlanLoaded(replace(event.plan, routing=routing))
 
 
 class RecordedSigner:
-    """Stands in for the key: gives back what it made, if that fits what is signed."""
+    """A replacement for the node's private key that returns the recorded signatures and MACs.
+
+    It verifies each signature against the message being signed, and remembers any mismatch.
+    """
 
     def __init__(self, me: NodeId, verifier: Verifier) -> None:
         self._me = me
@@ -105,42 +129,47 @@ class RecordedSigner:
         self._recorded: list[bytes] = []
         self.signed = 0
         self.problem = ""
-        """What does not fit."""
+        """A description of the first mismatch during the current event, or "" if there was none."""
 
     def expect(self, recorded: tuple[bytes, ...]) -> None:
+        """Load the signatures and MACs that were recorded for the next event."""
         self._recorded = list(recorded)
 
     def sign(self, message: bytes) -> bytes:
         if not self._recorded:
-            self.problem = self.problem or "it signs what was not signed"
+            self.problem = self.problem or "the node makes a signature that was not recorded"
             return b""
         self.signed += 1
         signature = self._recorded.pop(0)
         if not self._verifier(self._me, message, signature):
-            self.problem = self.problem or "it signs other bytes"
+            self.problem = self.problem or "the node signs a different message"
         return signature
 
     def authenticate(self, node: NodeId, message: bytes) -> bytes:
-        """What was made then: if that was of another message, the frame that bears it differs."""
+        """Return the next recorded MAC without verifying it.
+
+        If the message has changed, the frame that carries it differs from the recording, so the
+        difference is still detected.
+        """
         if not self._recorded:
-            self.problem = self.problem or "it authenticates what it did not"
+            self.problem = self.problem or "the node computes a MAC that was not recorded"
             return b""
         return self._recorded.pop(0)
 
     def mismatch(self) -> str:
-        """What did not fit since `give`; "" when all did."""
-        odd = self.problem
+        """Return and clear the description of any mismatch since `expect`; "" if there was none."""
+        problem = self.problem
         self.problem = ""
-        return odd or ("it leaves unsigned what was signed" if self._recorded else "")
+        return problem or ("the node omits a recorded signature or MAC" if self._recorded else "")
 
 
 class Replayer:
-    """The node of a recording, and what has been compared so far."""
+    """Feeds recorded events to a new node and compares its behaviour with the recording."""
 
     def __init__(self, header: RecordingHeader, verifier: Verifier) -> None:
         self.header = header
-        self.hand = RecordedSigner(header.node.node, verifier)
-        keys = self.hand.sign, verifier, self.hand.authenticate
+        self.signer = RecordedSigner(header.node.node, verifier)
+        keys = self.signer.sign, verifier, self.signer.authenticate
         self.node = Node(header.node, Random(header.seed), *keys, header.revision)
         self.events = self.effects = 0
         self.first = self.last = header.started_at
@@ -148,15 +177,15 @@ class Replayer:
         self.difference: Divergence | None = None
 
     def watch(self, entries: Iterator[Entry]) -> Iterator[Entry]:
-        """Entries on their way; the last says how the recording ends."""
+        """Yield the entries unchanged, and note in `ended` the reason given by the end marker."""
         for entry in entries:
             if isinstance(entry, RecordingEnd) and self.ended == "cut":
                 self.ended = entry.why
             yield entry
 
     def replay_event(self, event: Event, at: Instant, entry: RecordedEvent) -> None:
-        """One event: let the node have it, and compare what it does."""
-        found = self._due(event, at) or self._live(event, at, entry)
+        """Replay one event, and set `difference` if the node does not behave as recorded."""
+        found = self._check_timer(event, at) or self._check_event(event, at, entry)
         if found is not None:
             effect, recorded, replayed = found
             shown = _shown(event)
@@ -167,32 +196,40 @@ class Replayer:
         self.last = at
         self.events += 1
 
-    def _due(self, event: Event, at: Instant) -> tuple[int, str, str] | None:
+    def _check_timer(self, event: Event, at: Instant) -> tuple[int, str, str] | None:
+        """Return (0, recorded, replayed) if a recorded timer event is not due in the replay."""
         if not isinstance(event, TimerFired):
             return None
         deadline = self.node.next_deadline()
         if deadline is not None and deadline <= at:
             return None
-        return 0, "it wanted to be woken", f"it does not, before {deadline}"
+        return 0, "the node's timer fires", f"no timer is due (next deadline: {deadline})"
 
-    def _live(self, event: Event, at: Instant, entry: RecordedEvent) -> tuple[int, str, str] | None:
-        self.hand.expect(entry.proofs)
+    def _check_event(
+        self, event: Event, at: Instant, entry: RecordedEvent
+    ) -> tuple[int, str, str] | None:
+        """Let the node handle an event; return (effect number, recorded, replayed) if it
+        differs.
+        """
+        self.signer.expect(entry.proofs)
         try:
             effects = self.node.handle(event, at)
-        except Exception as error:  # noqa: BLE001 - whatever the node raises is what we look for
-            failure = f"it fails: {type(error).__name__}: {error}"
+        except Exception as error:  # noqa: BLE001 - any exception is a result of the replay
+            failure = f"the node fails: {type(error).__name__}: {error}"
             if entry.effects is None:
                 self.ended = "failed"
                 return None
-            return 0, f"it wants {len(entry.effects)} effects", failure[:SHOWN_MAX]
-        odd = self.hand.mismatch()
-        if odd:
-            return 0, f"it uses its key {len(entry.proofs)} times", odd
+            return 0, f"the node returns {len(entry.effects)} effects", failure[:SHOWN_MAX]
+        problem = self.signer.mismatch()
+        if problem:
+            return 0, f"the node uses its key {len(entry.proofs)} times", problem
         if entry.effects is None:
-            return 0, "it fails", f"it wants {len(effects)} effects"
-        return self._compared(entry, effects)
+            return 0, "the node fails", f"the node returns {len(effects)} effects"
+        return self._compare_effects(entry, effects)
 
-    def _compared(self, entry: RecordedEvent, effects: list[Effect]) -> tuple[int, str, str] | None:
+    def _compare_effects(
+        self, entry: RecordedEvent, effects: list[Effect]
+    ) -> tuple[int, str, str] | None:
         pairs = zip_longest(entry.effects or (), effects)
         for number, (recorded, effect) in enumerate(pairs, 1):
             replayed = summary(effect) if effect is not None else None
@@ -204,11 +241,12 @@ class Replayer:
         return None
 
     def verdict(self) -> ReplayResult:
+        """Return the result of the replay so far."""
         return ReplayResult(
             self.header,
             self.events,
             self.effects,
-            self.hand.signed,
+            self.signer.signed,
             self.first,
             self.last,
             self.ended,

@@ -1,4 +1,4 @@
-"""Start: the way into `meshsim`."""
+"""The entry point of the `meshsim` command."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from meshd.start import enter
 
 
 def main() -> None:
-    """`meshsim`."""
+    """Run the `meshsim` command line."""
     enter("sim.cli")
 
 

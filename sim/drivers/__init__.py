@@ -1,11 +1,11 @@
-"""Three ways to run the same mesh, each a `Mesh` (mesh.py) to scenarios and scripts.
+"""The three drivers that run a scenario's mesh, all behind the `Mesh` interface (mesh.py).
 
 ======  ==================  ========================  ==========================================
 driver  module              nodes                     time, links and shards
 ======  ==================  ========================  ==========================================
-heap    discrete_event.py   bare `Node` machines      all modelled, exact: one seed, one trace
+heap    discrete_event.py   bare `Node` machines      all modelled; deterministic for each seed
 full    simulated_time.py   whole daemons             simulated clock, libp2p without sockets
-real    real_time.py        whole daemons, in         real sockets on loopback, held for the
-                            several processes         light time of each link
+real    real_time.py        whole daemons, in         real loopback sockets; frames are delayed
+                            several processes         by the light time of each link
 ======  ==================  ========================  ==========================================
 """

@@ -1,9 +1,9 @@
-"""The clocks of whole daemons: simulated time for trio, and mission time that waits for a start.
+"""Virtual clocks that let complete daemons run in simulated time on trio.
 
-`SimClock` never sleeps. It stands while anything works; when no task can run, and no socket, thread
-or worker process has news or is about to, time becomes that of the next deadline or call. So an
-hour takes as long as its events do, and an event takes no time at all. `SimMissionClock` is mission
-time over it.
+`SimClock` never sleeps, and it does not advance while any work is in progress. When no task can run
+and no socket, thread or worker process has or is producing a result, it jumps to the next deadline
+or scheduled call. Handling an event therefore takes no simulated time, and a simulated hour takes
+only as long as its events take to compute. `SimMissionClock` provides mission time on top of it.
 """
 
 from __future__ import annotations
@@ -28,34 +28,46 @@ from protocols.types import SECOND, Duration, Instant
 from sim.engine.random_streams import random_bits
 
 SECONDS_MAX = float(1 << 19)
-"""Six days. Beyond, seconds as a float are too coarse to tell nanoseconds apart (2^-34 s)."""
+"""Maximum simulated time, about six days.
+
+trio keeps time as float seconds, whose resolution is 2^-34 s just below this limit. Beyond it, they
+become too coarse to represent exact nanoseconds reliably.
+"""
 
 _SLACK_NS = 0.25
-"""A deadline of a whole number of nanoseconds is off by its float's rounding, less than this."""
+"""Upper bound on the rounding error of a whole-nanosecond deadline that is given in seconds."""
 
 THREAD_START_TIMEOUT_S = 10.0
-"""How long, in real seconds, the loop waits for a thread it has started."""
+"""Maximum real time for which the event loop blocks on a worker thread that it has started."""
 
 _WORD = (1 << 64) - 1
+"""The mask that truncates an integer to 64 bits."""
 
 Call: TypeAlias = Callable[..., None]
 
 
 class SimClock(trio.abc.Clock, trio.abc.Instrument):
-    """Simulated time, from 0 ns. `trio.run(main, clock=SimClock(seed))`.
+    """A deterministic trio clock that starts at 0 and jumps ahead whenever all tasks are waiting.
 
-    Time is held while a thread of `trio.to_thread` is out, under whatever limiter, and inside
-    `held()`: for worker processes. Threads come back in the order in which they were sent, tasks
-    that become ready at one instant run in an order that belongs to (seed, instant, task): a real
-    process that answers early or late, and so falls into another batch, moves none of them. With
-    nothing ahead it waits, as trio does, for sockets and signals.
+    Use it as `trio.run(main, clock=SimClock(seed))`.
+
+    Time does not advance while a `trio.to_thread` call is running, whichever limiter it uses, or
+    inside `hold()`, which is meant for worker processes. Threads finish in the order in which they
+    were started. Tasks that are ready at the same instant run in an order that depends only on the
+    seed, the instant and the task, so the timing of a real process cannot reorder them. If nothing
+    is scheduled, the loop waits for sockets and signals as trio normally does.
+
+    Args:
+        seed: Determines the order of tasks that are ready at the same instant.
+        patience_s: Real seconds for which the loop blocks on a thread before it lets the thread
+            continue concurrently.
     """
 
     def __init__(self, seed: int = 0, patience_s: float = THREAD_START_TIMEOUT_S) -> None:
         self.seed = seed
         self.patience_s = patience_s
         self.now_ns: Duration = 0
-        """Since the start; exact."""
+        """The exact simulated time since the start, in nanoseconds."""
         self._seconds = 0.0
         self._calls: list[tuple[Duration, int, Call, tuple[Any, ...]]] = []
         self._sequence = 0
@@ -63,31 +75,31 @@ class SimClock(trio.abc.Clock, trio.abc.Instrument):
         self._polled = False
         self._ties = 0
         self._lineage: dict[Any, tuple[int, int]] = {}
-        """By task: a number of its own, and how many children it has had."""
+        """The deterministic id of each task, and the number of children that it has spawned."""
         self._settling: deque[trio.Event] = deque()
 
-    # --- what a simulation does -----------------------------------------------------------------
+    # --- interface for simulations --------------------------------------------------------------
 
     def call_at(self, at_ns: Duration, call: Call, *arguments: Any) -> None:
-        """Call when time is `at_ns`, before the tasks that sleep until then wake.
+        """Schedule a callback at `at_ns`, before any task that sleeps until that time wakes.
 
-        Calls of one instant are made in the order of asking. A call may not raise.
+        Callbacks for the same time run in the order of scheduling. They must not raise.
         """
-        assert at_ns >= self.now_ns, f"{at_ns} ns is past"
+        assert at_ns >= self.now_ns, f"cannot schedule a call in the past, at {at_ns} ns"
         self._sequence += 1
         heapq.heappush(self._calls, (at_ns, self._sequence, call, arguments))
 
     async def settle(self) -> None:
-        """Return when nothing more can happen at this instant."""
+        """Wait until all other work at the current instant is done, without advancing time."""
         settled = trio.Event()
         self._settling.append(settled)
         await settled.wait()
 
     @contextmanager
     def hold(self) -> Iterator[None]:
-        """Time stands while this lasts: real work is under way that will end with data on a pipe.
+        """Freeze simulated time inside this context, while real work such as a subprocess runs.
 
-        trio's deadlines stand too: nothing within may rely on one to fall due.
+        trio's deadlines are frozen too, so code inside must not rely on a timeout or a sleep.
         """
         self._holds += 1
         try:
@@ -96,7 +108,7 @@ class SimClock(trio.abc.Clock, trio.abc.Instrument):
             self._holds -= 1
 
     def seconds_until(self, at_ns: Duration) -> float:
-        """How long to sleep to wake exactly then, rounded once."""
+        """Return the duration to pass to `trio.sleep` in order to wake exactly at `at_ns`."""
         target = at_ns / SECOND
         wait = max(0.0, target - self._seconds)
         return wait if self._seconds + wait >= target else math.nextafter(wait, math.inf)
@@ -106,13 +118,19 @@ class SimClock(trio.abc.Clock, trio.abc.Instrument):
     def start_clock(self) -> None:
         make_scheduling_deterministic()
         trio.lowlevel.add_instrument(self)
-        self._draw_ties()
+        self._reseed_ties()
 
     def current_time(self) -> float:
         return self._seconds
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
-        """No task can run: look at the sockets once more, then go on to what is next."""
+        """Advance simulated time instead of sleeping; trio calls this when no task can run.
+
+        Sockets are polled once more before the clock jumps to the next call or deadline.
+
+        Returns:
+            0 to keep the loop running, or infinity to wait for real I/O or a thread.
+        """
         if deadline <= self._seconds:
             return 0.0
         if self._holds or active_thread_count() or _waits_for_idle():
@@ -136,12 +154,15 @@ class SimClock(trio.abc.Clock, trio.abc.Instrument):
 
     def _advance(self, at_ns: Duration, deadline: float) -> None:
         self.now_ns = max(self.now_ns, at_ns)
-        # Exactly the deadline, or it would never be found past: rounding could fall short of it.
+        # Reach the float deadline itself: if rounding fell short of it, it would never expire.
         self._seconds = max(self._seconds, self.now_ns / SECOND, deadline)
         if self._seconds >= SECONDS_MAX:
-            message = f"simulated time ends after {SECONDS_MAX:.0f} s: nanoseconds blur beyond"
+            message = (
+                f"simulated time is limited to {SECONDS_MAX:.0f} s, because the clock loses"
+                " nanosecond precision after that; use a shorter run"
+            )
             raise InputError("simulated-time-over", message)
-        self._draw_ties()
+        self._reseed_ties()
 
     def _make_calls(self) -> None:
         while self._calls and self._calls[0][0] == self.now_ns:
@@ -151,13 +172,16 @@ class SimClock(trio.abc.Clock, trio.abc.Instrument):
     # --- trio.abc.Instrument --------------------------------------------------------------------
 
     def before_task_step(self, task: trio.lowlevel.Task) -> None:
-        """The task may write to a socket that this process itself listens to."""
+        """Require another poll before time advances, since the task may write to a local socket."""
         self._polled = False
 
-    # --- ties -----------------------------------------------------------------------------------
+    # --- deterministic task order ---------------------------------------------------------------
 
     def task_spawned(self, task: Any) -> None:
-        """A task is identified by its place among its parent's children, whatever others start."""
+        """Give a new task an id that depends only on its parent and its position among siblings.
+
+        Tasks spawned elsewhere therefore do not change the id.
+        """
         parent = task.parent_nursery.parent_task if task.parent_nursery else None
         name, children = self._lineage.get(parent, (0, 0))
         self._lineage[parent] = name, children + 1
@@ -167,19 +191,22 @@ class SimClock(trio.abc.Clock, trio.abc.Instrument):
         del self._lineage[task]
 
     def order_batch(self, batch: list[Any]) -> None:
-        """Order tasks that run at once by a random number that each has of its own.
+        """Sort a batch of runnable tasks by a hash of the seed, the instant and each task's id.
 
-        A shuffle would draw once for each task: one more, woken by a real thread or process, would
-        move all the others, and those of the next batch.
+        A shuffle would consume one random number per task. A single extra task, woken by a real
+        thread or process, would then reorder this batch and the following ones.
         """
         batch.sort(key=lambda task: _mixed(self._ties ^ self._lineage[task][0]))
 
-    def _draw_ties(self) -> None:
+    def _reseed_ties(self) -> None:
         self._ties = random_bits(self.seed, "ties", self.now_ns)
 
 
 class SimMissionClock(MissionClock):
-    """Mission time that is `epoch` now and runs with a simulated clock; exact to the nanosecond."""
+    """A mission clock driven by a `SimClock`, which reads `epoch` when it is created.
+
+    It is exact to the nanosecond.
+    """
 
     def __init__(self, clock: SimClock, epoch: Instant) -> None:
         super().__init__(epoch, time_ns=lambda: epoch, monotonic_ns=lambda: clock.now_ns)
@@ -187,18 +214,20 @@ class SimMissionClock(MissionClock):
         self._epoch_ns = clock.now_ns
 
     def real_seconds_until(self, instant: Instant) -> float:
-        """Seconds of trio's time until a mission instant (0 when past)."""
+        """Return the seconds of trio time until a mission time, or 0 if that has passed."""
         return self.clock.seconds_until(instant - self.epoch + self._epoch_ns)
 
     def call_at(self, instant: Instant, call: Call, *arguments: Any) -> None:
-        """`SimClock.call_at`, by mission time."""
+        """Schedule a callback at a mission time, as `SimClock.call_at` does for simulated time."""
         self.clock.call_at(instant - self.epoch + self._epoch_ns, call, *arguments)
 
 
 def make_scheduling_deterministic() -> None:
-    """Let a SimClock order every batch of trio's tasks, and its loop wait for threads it starts.
+    """Patch trio so that a `SimClock` controls the order of tasks and of worker threads.
 
-    By itself trio reverses batches at random; pytest-trio sets the same switch.
+    By default trio reverses each batch of runnable tasks at random. This sets the private switch
+    for deterministic scheduling, which pytest-trio also uses, and replaces trio's random generator
+    and thread starter.
     """
     vars(trio_core._run)["_ALLOW_DETERMINISTIC_SCHEDULING"] = True
     if not isinstance(trio_core._run._r, _Ties):
@@ -207,7 +236,7 @@ def make_scheduling_deterministic() -> None:
 
 
 class _Ties(Random):
-    """trio's random generator; under a SimClock, that orders the batches."""
+    """A replacement for trio's random generator that lets a `SimClock` order task batches."""
 
     def shuffle(self, batch: Any) -> None:
         clock = trio_core._run.GLOBAL_RUN_CONTEXT.runner.clock
@@ -218,7 +247,7 @@ class _Ties(Random):
 
 
 def _mixed(value: int) -> int:
-    """64 bits that each depend on all bits of the value: the last step of splitmix64."""
+    """Hash an integer to 64 well-mixed bits with the SplitMix64 finaliser."""
     value = value * 0x9E3779B97F4A7C15 & _WORD
     value = (value ^ value >> 30) * 0xBF58476D1CE4E5B9 & _WORD
     value = (value ^ value >> 27) * 0x94D049BB133111EB & _WORD
@@ -228,9 +257,11 @@ def _mixed(value: int) -> int:
 def _start_thread(
     work: Callable[[], Any], deliver: Callable[[Any], None], name: str | None = None
 ) -> None:
-    """Start a thread and wait for its end: which of two is faster must decide nothing.
+    """Start a worker thread and, under a `SimClock`, block the event loop until it finishes.
 
-    At most `patience_s`: a thread that itself waits for the loop goes on beside it, with time held.
+    This prevents races between threads from affecting the run. The wait is limited to the clock's
+    `patience_s`, because a thread may itself be waiting for the loop. Such a thread then continues
+    concurrently, with simulated time still frozen.
     """
     clock = trio.lowlevel.current_clock()
     if not isinstance(clock, SimClock):
@@ -247,5 +278,5 @@ def _start_thread(
 
 
 def _waits_for_idle() -> bool:
-    """Whether a test waits for all tasks to be blocked: that comes before time goes on."""
+    """Return whether a task is in `wait_all_tasks_blocked`, which must return before time moves."""
     return bool(trio_core._run.GLOBAL_RUN_CONTEXT.runner.waiting_for_idle)

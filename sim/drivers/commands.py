@@ -1,4 +1,4 @@
-"""Commands of a mesh of daemons to the groups that run them, with the types of their replies."""
+"""The commands that a `DaemonMesh` sends to its groups of daemons, with their reply types."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ A = TypeVar("A")
 
 
 class SendReply(msgspec.Struct, frozen=True):
-    """When a packet was given to its source, and the arrival that its router predicted then."""
+    """The reply to `SendPacket`: when the source got the packet, and its router's prediction.
+
+    `predicted` is the expected arrival time, or None if the router has no route.
+    """
 
     at: Instant
     predicted: Instant | None
@@ -24,29 +27,29 @@ class SendReply(msgspec.Struct, frozen=True):
 
 
 class Command(msgspec.Struct, Generic[A], frozen=True, tag=True):
-    """`A` is the type of its reply."""
+    """The base class of commands to a group of daemons. The type parameter is the reply's type."""
 
 
 class StartDaemons(Command[tuple[str, ...]], frozen=True):
-    """Start daemons, on their old homes if they ran before. Replies with their addresses."""
+    """Starts the named daemons, reusing any existing homes. The reply lists their addresses."""
 
     names: tuple[str, ...]
 
 
 class GetPresences(Command[tuple[tuple[Record, ...], ...]], frozen=True):
-    """The signed presence of each of these."""
+    """Requests the signed presence records of each of the named daemons."""
 
     names: tuple[str, ...]
 
 
 class LoadRecords(Command[None], frozen=True):
-    """Give each of these daemons, if it is up, records of others."""
+    """Gives each named daemon gossip records of other nodes. Daemons that are down are skipped."""
 
     records: tuple[tuple[str, tuple[Record, ...]], ...]
 
 
 class KeepLink(Command[None], frozen=True):
-    """Have a daemon keep a standing link."""
+    """Tells the daemon `name` to maintain a standing link to `node` at `address`."""
 
     name: str
     node: NodeId
@@ -54,7 +57,7 @@ class KeepLink(Command[None], frozen=True):
 
 
 class SendPacket(Command[SendReply | None], frozen=True):
-    """Give a daemon a payload to carry. Replies None if it is down."""
+    """Tells the daemon `source` to send a packet. The reply is None if the daemon is down."""
 
     packet: PacketId
     source: str
@@ -66,7 +69,7 @@ class SendPacket(Command[SendReply | None], frozen=True):
 
 
 class SendLetter(Command[bool], frozen=True):
-    """Give a daemon a letter. Replies False if it is down."""
+    """Tells the daemon `source` to send a letter. The reply is False if the daemon is down."""
 
     letter: PacketId
     source: str
@@ -77,7 +80,10 @@ class SendLetter(Command[bool], frozen=True):
 
 
 class SubmitJob(Command[Instant | None], frozen=True):
-    """Give a daemon a job, the `number`-th of this run. Replies when, or None if it is down."""
+    """Submits a modelled job. The reply is the submission time, or None if the daemon is down.
+
+    `number` is the job's index within the run, which is used to generate its input files.
+    """
 
     job: JobId
     number: int
@@ -85,29 +91,33 @@ class SubmitJob(Command[Instant | None], frozen=True):
 
 
 class KillDaemon(Command[tuple[PacketId, ...]], frozen=True):
-    """Kill a daemon. Replies with the packets that it had in custody."""
+    """Kills a daemon. The reply lists the packets that it had in custody."""
 
     name: str
 
 
 class SetPartitions(Command[None], frozen=True):
-    """Nothing passes between `isolated_group` and the rest, to or from each of `isolated_each`, or
-    between the two ends of each of `cuts`. All earlier partitions end."""
+    """Replaces all network partitions between daemons; with all fields empty, it heals
+    the network.
+    """
 
     isolated_group: tuple[str, ...] = ()
+    """Daemons that can reach each other, but not the rest of the mesh."""
     isolated_each: tuple[str, ...] = ()
+    """Daemons that are each cut off from all other daemons."""
     cuts: tuple[tuple[str, str], ...] = ()
+    """Pairs of daemons between which no traffic passes."""
 
 
 class SetPaused(Command[None], frozen=True):
-    """A daemon takes no events, or goes on with those that have waited."""
+    """Pauses a daemon's event handling, or resumes it with the events that have queued up."""
 
     name: str
     paused: bool
 
 
 class SetClockSkew(Command[None], frozen=True):
-    """The clock of a daemon is off by so much from now on, restarts included."""
+    """Sets the offset and drift of a daemon's clock. The setting survives restarts."""
 
     name: str
     offset_ns: Duration
@@ -115,30 +125,33 @@ class SetClockSkew(Command[None], frozen=True):
 
 
 class SetImpairment(Command[None], frozen=True):
-    """Impair the links of a daemon; None: they are good again."""
+    """Impairs the links of a daemon, or removes the impairment if `disturb` is None."""
 
     name: str
     disturb: Disturb | None
 
 
 class StartClock(Command[None], frozen=True):
-    """All daemons are up: mission time starts at this real instant."""
+    """Starts mission time at the wall-clock time `real_start`, once all daemons are up."""
 
     real_start: Instant
 
 
 class GetSnapshots(Command[tuple[NodeSnapshot, ...]], frozen=True):
-    """Snapshots of all daemons that are up."""
+    """Requests a snapshot of the state of every running daemon in the group."""
 
 
 class GetJobs(Command[tuple[JobView | None, ...]], frozen=True):
-    """Jobs as their daemons have them; None while a daemon is down."""
+    """Requests the state of jobs, given as (daemon name, job id) pairs.
+
+    An entry of the reply is None if the daemon is down or does not know the job.
+    """
 
     jobs: tuple[tuple[str, JobId], ...]
 
 
 class GetCounters(Command[dict[str, float]], frozen=True):
-    """Counts since the start."""
+    """Requests the group's totals of events handled and connections made since the start."""
 
 
 AnyCommand: TypeAlias = (
@@ -162,5 +175,5 @@ AnyCommand: TypeAlias = (
 
 
 def reply_type(kind: type[Command[Any]]) -> Any:
-    """The type of the reply to a command."""
+    """Return the type of the reply to a command class, for decoding the reply."""
     return get_args(kind.__orig_bases__[0])[0]  # type: ignore[attr-defined]

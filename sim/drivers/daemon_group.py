@@ -1,4 +1,4 @@
-"""Crew: the daemons of an experiment that live in this process, and all that is asked of them."""
+"""Runs the daemons of an experiment that live in this process, and executes commands on them."""
 
 from __future__ import annotations
 
@@ -60,9 +60,9 @@ NotificationCallback: TypeAlias = Callable[[Notification, Instant], None]
 
 
 class LocalDaemonGroup:
-    """Executes commands on the daemons of a fleet.
+    """Executes experiment commands on a fleet of daemons in this process.
 
-    `hear` is called with every notification of a daemon, at its instant.
+    `on_notification` is called with every notification from a daemon and its mission time.
     """
 
     def __init__(
@@ -71,32 +71,32 @@ class LocalDaemonGroup:
         setting: Topology,
         environment: ExperimentEnvironment,
         fleet: DaemonFleet,
-        hear: NotificationCallback,
+        on_notification: NotificationCallback,
     ) -> None:
         self._scenario = scenario
         self._setting = setting
         self._environment = environment
         self.fleet = fleet
-        self._hear = hear
+        self._on_notification = on_notification
         self._ids = {name: environment.node_id_of(name) for name in setting.names}
         self._watching = ExitStack()
         self._handled = 0
-        """Events of daemons that were killed."""
+        """The number of events handled by daemons that have since been killed."""
         self._table: dict[type, Callable[[Any], object]] = {
             GetPresences: lambda command: tuple(map(self._presence, command.names)),
-            LoadRecords: self._meet,
-            KeepLink: self._want,
-            SendPacket: self._offer,
-            SendLetter: self._letter,
-            SubmitJob: self._take,
-            KillDaemon: self._end,
+            LoadRecords: self._load_records,
+            KeepLink: self._keep_link,
+            SendPacket: self._send_packet,
+            SendLetter: self._send_letter,
+            SubmitJob: self._submit_job,
+            KillDaemon: self._kill,
             SetPartitions: environment.set_partitions,
             SetImpairment: environment.set_impairment,
-            SetPaused: self._stand,
+            SetPaused: self._set_paused,
             SetClockSkew: self._skew,
-            GetSnapshots: self._look,
-            GetJobs: self._views,
-            GetCounters: self._count,
+            GetSnapshots: self._snapshots,
+            GetJobs: self._jobs,
+            GetCounters: self._counters,
         }
 
     @property
@@ -104,20 +104,24 @@ class LocalDaemonGroup:
         return self._environment.clock.now()
 
     async def execute(self, command: Command[A]) -> A:
-        """Execute a command; only `StartDaemons` and `StartClock` take time."""
+        """Execute a command and return its reply. Only `StartDaemons` and `StartClock` block."""
         answer: object = None
         if isinstance(command, StartDaemons):
-            answer = tuple([await self._begin(name) for name in command.names])
+            answer = tuple([await self._start_daemon(name) for name in command.names])
         elif isinstance(command, StartClock):
-            await self._set_off(command)
+            await self._start_clock(command)
         else:
             answer = self._table[type(command)](command)
         return cast(A, answer)
 
-    # --- lives ----------------------------------------------------------------------------------
+    # --- lifecycle and faults -------------------------------------------------------------------
 
-    async def _begin(self, name: str) -> str:
-        """Start a daemon; returns its address. A killed one releases its home within 0.2 s."""
+    async def _start_daemon(self, name: str) -> str:
+        """Start a daemon and return its address.
+
+        If the daemon was killed, this first waits for it to release its home, which takes up to 0.2
+        s.
+        """
         setting = self._setting
         node = self._scenario.node
         satellite = setting.kinds[setting.names.index(name)] == "satellite"
@@ -132,29 +136,30 @@ class LocalDaemonGroup:
         source = PlanSource(setting.sky, setting.policy) if setting.sky and setting.policy else None
         await self.fleet.wait_ended(name)
         daemon = await self.fleet.start(name, config, source)
-        self._follow(daemon)
+        self._subscribe(daemon)
         return daemon.addresses[0]
 
-    def _follow(self, daemon: Daemon) -> None:
-        """Hand on every notification of a daemon, at its instant."""
+    def _subscribe(self, daemon: Daemon) -> None:
+        """Forward a daemon's notifications to the callback, and read its letters after a delay."""
 
-        def hear(notification: Notification) -> bool:
-            self._hear(notification, self.now)
+        def on_notification(notification: Notification) -> bool:
+            self._on_notification(notification, self.now)
             if isinstance(notification, LetterArrived):
                 taken = LetterTaken(notification.number)
                 self._environment.call_at(
                     self.now + LETTER_READ_DELAY_NS, daemon.driver.post, taken
                 )
-            return False  # handled here: nothing is to wait in a queue
+            return False  # already handled, so the subscription must not queue it
 
-        self._watching.enter_context(daemon.driver.subscribe(hear))
+        self._watching.enter_context(daemon.driver.subscribe(on_notification))
 
-    async def _set_off(self, command: StartClock) -> None:
+    async def _start_clock(self, command: StartClock) -> None:
         await self._environment.start_clock(command.real_start)
         for daemon in self.fleet.daemons.values():
-            daemon.driver.post(RecordsLoaded(()))  # wakes it: it slept while time stood
+            # This empty event wakes the daemon, which went to sleep while the clock was stopped.
+            daemon.driver.post(RecordsLoaded(()))
 
-    def _end(self, command: KillDaemon) -> tuple[PacketId, ...]:
+    def _kill(self, command: KillDaemon) -> tuple[PacketId, ...]:
         daemon = self._daemon(command.name)
         if daemon is None:
             return ()
@@ -164,7 +169,7 @@ class LocalDaemonGroup:
         self.fleet.kill(command.name)
         return custody
 
-    def _stand(self, command: SetPaused) -> None:
+    def _set_paused(self, command: SetPaused) -> None:
         daemon = self._daemon(command.name)
         if daemon is not None:
             daemon.driver.set_paused(still=command.paused)
@@ -173,28 +178,27 @@ class LocalDaemonGroup:
         self._environment.set_clock_skew(command)
         daemon = self._daemon(command.name)
         if daemon is not None:
-            daemon.driver.post(
-                RecordsLoaded(())
-            )  # wakes it: it sleeps until an instant of its old clock
+            # This empty event wakes the daemon, whose sleep was computed with its old clock.
+            daemon.driver.post(RecordsLoaded(()))
 
     def _presence(self, name: str) -> tuple[Record, ...]:
         daemon = self._daemon(name)
         return daemon.node.gossip.presence(daemon.identity.node_id) if daemon else ()
 
-    def _meet(self, command: LoadRecords) -> None:
+    def _load_records(self, command: LoadRecords) -> None:
         for name, records in command.records:
             daemon = self._daemon(name)
             if daemon is not None:
                 daemon.driver.post(RecordsLoaded(records))
 
-    def _want(self, command: KeepLink) -> None:
+    def _keep_link(self, command: KeepLink) -> None:
         daemon = self._daemon(command.name)
         if daemon is not None:
             daemon.driver.post(StandingLinkRequested(command.node, command.address))
 
     # --- work -----------------------------------------------------------------------------------
 
-    def _offer(self, command: SendPacket) -> SendReply | None:
+    def _send_packet(self, command: SendPacket) -> SendReply | None:
         daemon = self._daemon(command.source)
         if daemon is None:
             return None
@@ -207,7 +211,7 @@ class LocalDaemonGroup:
         daemon.driver.post(PayloadOffered(command.packet, command.destination, *what))
         return SendReply(now, *expected)
 
-    def _letter(self, command: SendLetter) -> bool:
+    def _send_letter(self, command: SendLetter) -> bool:
         daemon = self._daemon(command.source)
         if daemon is None:
             return False
@@ -218,7 +222,7 @@ class LocalDaemonGroup:
         daemon.driver.post(posted)
         return True
 
-    def _take(self, command: SubmitJob) -> Instant | None:
+    def _submit_job(self, command: SubmitJob) -> Instant | None:
         action = command.action
         daemon = self._daemon(command.action.source)
         if daemon is None:
@@ -232,17 +236,17 @@ class LocalDaemonGroup:
         daemon.driver.post(JobSubmitted(command.job, msgspec.msgpack.encode(spec)))
         return self.now
 
-    # --- what can be seen -----------------------------------------------------------------------
+    # --- queries --------------------------------------------------------------------------------
 
-    def _look(self, command: GetSnapshots) -> tuple[NodeSnapshot, ...]:
+    def _snapshots(self, command: GetSnapshots) -> tuple[NodeSnapshot, ...]:
         nodes = {name: daemon.node for name, daemon in self.fleet.daemons.items()}
         return tuple(snapshot_nodes(nodes, self._setting.plan, self._ids, self.now))
 
-    def _views(self, command: GetJobs) -> tuple[JobView | None, ...]:
+    def _jobs(self, command: GetJobs) -> tuple[JobView | None, ...]:
         daemons = [(self._daemon(name), job) for name, job in command.jobs]
         return tuple(d.node.scheduler.find(job) if d else None for d, job in daemons)
 
-    def _count(self, command: GetCounters) -> dict[str, float]:
+    def _counters(self, command: GetCounters) -> dict[str, float]:
         living = sum(daemon.driver.handled for daemon in self.fleet.daemons.values())
         return {"events": self._handled + living, "connections": self._environment.connections}
 

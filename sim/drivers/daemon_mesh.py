@@ -1,4 +1,7 @@
-"""`DaemonMesh`: what the full and the real driver share, a mesh of whole daemons in groups."""
+"""The base class of the `full` and `real` drivers, which run a mesh of complete daemons.
+
+The daemons are divided into groups, one per process, and controlled through commands (commands.py).
+"""
 
 from __future__ import annotations
 
@@ -69,13 +72,13 @@ from sim.scenario.workload import busiest_holder
 
 
 class DaemonGroup(Protocol):
-    """Executes commands on daemons: a `LocalDaemonGroup`, here or in another process."""
+    """A set of daemons, in this process or another, on which commands can be executed."""
 
-    async def execute(self, order: Command[A]) -> A: ...
+    async def execute(self, command: Command[A]) -> A: ...
 
 
 class DaemonMesh(ABC):
-    """A `Mesh` whose nodes are daemons. Subclasses decide where they run, and how time goes on."""
+    """A `Mesh` of complete daemons. Subclasses decide where they run and how time advances."""
 
     driver = ""
 
@@ -95,25 +98,25 @@ class DaemonMesh(ABC):
         self._ids = {name: PacketIds(node, "a") for name, node in self._id.items()}
         self._number = {name: number for number, name in enumerate(self.names)}
         self._alive: dict[str, str] = {}
-        """Daemons that were started and not killed, with their addresses."""
-        self._lived: dict[str, None] = {}
-        """Daemons that were ever started."""
+        """The addresses of the daemons that are running, by name."""
+        self._ever_started: dict[str, None] = {}
+        """The names of all daemons that have been started at least once, as an ordered set."""
         self._samples: list[Sample] = []
-        self._exclude = SetPartitions()
+        self._partitions = SetPartitions()
         self._table: dict[type, Callable[[Any], Coroutine[Any, Any, str | None]]] = {
             Send: self._send,
             Ping: self._send,
             Post: self._post,
             Submit: self._submit,
-            Start: lambda action: self._come(as_names(action.nodes)),
+            Start: lambda action: self._start_and_connect(as_names(action.nodes)),
             Kill: self._kill,
             Restart: self._restart,
-            Partition: lambda action: self._stand_between(parted=as_names(action.nodes)),
+            Partition: lambda action: self._partition(names=as_names(action.nodes)),
             Outage: lambda action: self._outage(as_names(action.nodes), out=True),
             Restore: lambda action: self._outage(as_names(action.nodes), out=False),
             Cut: lambda action: self._cut(action.between, cut=True),
             Mend: lambda action: self._cut(action.between, cut=False),
-            Heal: lambda action: self._bars(SetPartitions()),
+            Heal: lambda action: self._set_partitions(SetPartitions()),
             Pause: lambda action: self._each(action, lambda name: SetPaused(name, True)),
             Resume: lambda action: self._each(action, lambda name: SetPaused(name, False)),
             Skew: lambda action: self._each(action, lambda name: _skewed(name, action)),
@@ -123,18 +126,21 @@ class DaemonMesh(ABC):
         }
 
     async def launch(self) -> None:
-        """Start all daemons that are not asleep, and introduce them. It takes no mission time."""
+        """Start and connect all daemons, except those that the scenario lists as `asleep`.
+
+        Starting the daemons takes no mission time.
+        """
         asleep = self._scenario.node.asleep
         sleepers = set(select_nodes(self.names, asleep, "node.asleep")) if asleep else set()
         awake = tuple(name for name in self.names if name not in sleepers)
-        await self._begin(awake)
-        await self._set_off()
+        await self._start_daemons(awake)
+        await self._start_clock()
         await self._introduce(awake)
-        await self._join(awake)
+        await self._connect_cables(awake)
 
     @abstractmethod
-    async def _set_off(self) -> None:
-        """All daemons are up: from now on time may pass."""
+    async def _start_clock(self) -> None:
+        """Let mission time start running. This is called once all initial daemons are up."""
 
     # --- Mesh -----------------------------------------------------------------------------------
 
@@ -153,52 +159,51 @@ class DaemonMesh(ABC):
         return await self._table[type(action)](action) or ""
 
     async def sample(self) -> None:
-        census = census_of(await self._look(), self._setting.plan, self.now)
+        census = census_of(await self._snapshots(), self._setting.plan, self.now)
         self._samples += samples_of(census, self.now)
 
     async def busiest_holder(self) -> str:
-        views = await self._views()
+        views = await self._jobs()
         return busiest_holder((view for view in views if view is not None), self._name_of)
 
     async def outcome(self) -> Outcome:
-        tally = self.recorder
-        counts = check_packet_conservation(tally, await self._held())
-        counted = await self._ask([(host, GetCounters()) for host in self.groups])
-        views = await self._views()
+        recorder = self.recorder
+        counts = check_packet_conservation(recorder, await self._held())
+        counted = await self._execute_all([(host, GetCounters()) for host in self.groups])
+        views = await self._jobs()
         return Outcome(
             driver=self.driver,
             seed=self.seed,
             start=self.start,
             finish=self.now,
             nodes=self.names,
-            packets=tuple(map(copy, tally.sent.values())),
-            letters=tuple(map(copy, tally.letters.values())),
+            packets=tuple(map(copy, recorder.sent.values())),
+            letters=tuple(map(copy, recorder.letters.values())),
             jobs=tuple(
                 job_outcome(log, view, self._name_of)
-                for log, view in zip(tally.jobs.values(), views, strict=True)
+                for log, view in zip(recorder.jobs.values(), views, strict=True)
             ),
             samples=tuple(self._samples),
             counters={
                 **{what: sum(counts[what] for counts in counted) for what in counted[0]},
                 "packets_held": counts["held"],
-                "packets_repeated": tally.repeated,
-                **{f"note.{code}": count for code, count in sorted(tally.notes.items())},
+                "packets_repeated": recorder.repeated,
+                **{f"note.{code}": count for code, count in sorted(recorder.notes.items())},
             },
-            broken=tally.failures,
+            broken=recorder.failures,
         )
 
-    # --- lives ----------------------------------------------------------------------------------
+    # --- lifecycle ------------------------------------------------------------------------------
 
-    async def _begin(self, names: tuple[str, ...]) -> None:
-        groups = self._by_host(names)
-        self._lived.update(dict.fromkeys(names))
-        begun = await self._ask([(host, StartDaemons(group)) for host, group in groups])
+    async def _start_daemons(self, names: tuple[str, ...]) -> None:
+        groups = self._by_group(names)
+        self._ever_started.update(dict.fromkeys(names))
+        begun = await self._execute_all([(host, StartDaemons(group)) for host, group in groups])
         for (_, group), addresses in zip(groups, begun, strict=True):
             self._alive.update(zip(group, addresses, strict=True))
 
     async def _introduce(self, names: tuple[str, ...]) -> None:
-        """Give these the signed presence of those who live where their contacts lead, and them
-        theirs."""
+        """Exchange presence records between these daemons and their running planned neighbours."""
         plan = self._setting.plan
         if plan is None:
             return
@@ -208,51 +213,58 @@ class DaemonMesh(ABC):
                 contacts = plan.contacts_of(plan.index_of(name))
                 near = dict.fromkeys(plan.names[contact.peer] for contact in contacts)
                 pairs += [(name, other) for other in near if other in self._alive]
-        asked = self._by_host(dict.fromkeys(name for pair in pairs for name in pair))
-        found = await self._ask([(host, GetPresences(group)) for host, group in asked])
+        requests = self._by_group(dict.fromkeys(name for pair in pairs for name in pair))
+        found = await self._execute_all([(host, GetPresences(group)) for host, group in requests])
         signed = {
             name: records
-            for (_, group), rosters in zip(asked, found, strict=True)
+            for (_, group), rosters in zip(requests, found, strict=True)
             for name, records in zip(group, rosters, strict=True)
         }
-        heard = [pair for a, b in pairs for pair in ((a, signed[b]), (b, signed[a]))]
-        await self._ask(
+        deliveries = [pair for a, b in pairs for pair in ((a, signed[b]), (b, signed[a]))]
+        await self._execute_all(
             [
                 (
                     host,
-                    LoadRecords(tuple((name, records) for name, records in heard if name in group)),
+                    LoadRecords(
+                        tuple((name, records) for name, records in deliveries if name in group)
+                    ),
                 )
-                for host, group in asked
+                for host, group in requests
             ]
         )
 
-    async def _join(self, names: tuple[str, ...]) -> None:
-        """Have the first node of each cable that these are ends of keep a link to the second."""
+    async def _connect_cables(self, names: tuple[str, ...]) -> None:
+        """Request a standing link for every cable that has one of these daemons at an end.
+
+        The cable's first node dials the second.
+        """
         for a, b, _ in self._setting.cables:
             address = self._address_of(b)
             if a in self._alive and address and (a in names or b in names):
-                await self._host_of(a).execute(KeepLink(a, self._id[b], address))
+                await self._group_of(a).execute(KeepLink(a, self._id[b], address))
 
     def _address_of(self, name: str) -> str:
-        """Where a daemon listens; "" while that is not known."""
+        """Return the address on which a daemon listens, or "" if it is not known yet."""
         return self._alive.get(name, "")
 
-    async def _come(self, names: tuple[str, ...]) -> None:
-        await self._begin(names)
+    async def _start_and_connect(self, names: tuple[str, ...]) -> None:
+        await self._start_daemons(names)
         await self._introduce(names)
-        await self._join(names)
+        await self._connect_cables(names)
 
     async def _kill(self, action: Kill) -> None:
         for name in as_names(action.nodes):
             if self._alive.pop(name, None) is not None:
-                custody = await self._host_of(name).execute(KillDaemon(name))
+                custody = await self._group_of(name).execute(KillDaemon(name))
                 self.recorder.on_node_killed(custody)
 
     async def _restart(self, action: Restart) -> None:
-        """They come back as soon as their last lives have let go of their homes."""
+        """Restart daemons in the background, as soon as the killed ones have released
+        their homes.
+        """
         for name in as_names(action.nodes):
             if name not in self._alive:
-                self._nursery.start_soon(self._come, (name,))
+                self._nursery.start_soon(self._start_and_connect, (name,))
 
     # --- actions --------------------------------------------------------------------------------
 
@@ -265,8 +277,8 @@ class DaemonMesh(ABC):
         self.recorder.sent[packet] = sent
         lifetime_ns = parse_duration(action.lifetime)
         durable = isinstance(action, Send) and action.durable
-        order = SendPacket(packet, source, there, port, action.size_bytes, lifetime_ns, durable)
-        offered = await self._host_of(source).execute(order)
+        command = SendPacket(packet, source, there, port, action.size_bytes, lifetime_ns, durable)
+        offered = await self._group_of(source).execute(command)
         if offered is None:
             sent.lost = "source-down"
         else:
@@ -282,7 +294,7 @@ class DaemonMesh(ABC):
         posted = LetterOutcome(letter, source, action.destination, action.stream, self.now)
         self.recorder.letters[letter] = posted
         what = (action.stream, action.size_bytes, parse_duration(action.lifetime))
-        if not await self._host_of(source).execute(SendLetter(letter, source, there, *what)):
+        if not await self._group_of(source).execute(SendLetter(letter, source, there, *what)):
             posted.state = "source-down"
         return letter
 
@@ -291,84 +303,88 @@ class DaemonMesh(ABC):
         job = JobId(f"job-{number + 1}")
         log = JobLog(job, self._id[action.source], self.now, action.shards_in_all, action.name)
         self.recorder.jobs[job] = log
-        taken = await self._host_of(action.source).execute(SubmitJob(job, number, action))
+        taken = await self._group_of(action.source).execute(SubmitJob(job, number, action))
         log.at = taken or log.at
         return job
 
     # --- faults ---------------------------------------------------------------------------------
 
-    async def _bars(self, bar: SetPartitions) -> None:
-        self._exclude = bar
-        await self._ask([(host, bar) for host in self.groups])
+    async def _set_partitions(self, partitions: SetPartitions) -> None:
+        self._partitions = partitions
+        await self._execute_all([(host, partitions) for host in self.groups])
 
-    async def _stand_between(self, parted: tuple[str, ...]) -> None:
-        await self._bars(replace(self._exclude, isolated_group=parted))
+    async def _partition(self, names: tuple[str, ...]) -> None:
+        await self._set_partitions(replace(self._partitions, isolated_group=names))
 
     async def _outage(self, names: tuple[str, ...], *, out: bool) -> None:
-        others = tuple(name for name in self._exclude.isolated_each if name not in names)
-        await self._bars(replace(self._exclude, isolated_each=others + names if out else others))
+        others = tuple(name for name in self._partitions.isolated_each if name not in names)
+        await self._set_partitions(
+            replace(self._partitions, isolated_each=others + names if out else others)
+        )
 
     async def _cut(self, between: tuple[str, str], *, cut: bool) -> None:
-        others = tuple(ends for ends in self._exclude.cuts if set(ends) != set(between))
-        await self._bars(replace(self._exclude, cuts=(*others, between) if cut else others))
+        others = tuple(ends for ends in self._partitions.cuts if set(ends) != set(between))
+        await self._set_partitions(
+            replace(self._partitions, cuts=(*others, between) if cut else others)
+        )
 
-    async def _each(self, action: Any, order: Callable[[str], Command[None]]) -> None:
+    async def _each(self, action: Any, command: Callable[[str], Command[None]]) -> None:
         for name in as_names(action.nodes):
-            await self._host_of(name).execute(order(name))
+            await self._group_of(name).execute(command(name))
 
     async def _recover(self) -> None:
-        """Every fault ends, and daemons that ran and are down are started again."""
-        await self._bars(SetPartitions())
-        for name in self._lived:
-            for order in (
+        """End all faults, and restart every daemon that was started before and is now down."""
+        await self._set_partitions(SetPartitions())
+        for name in self._ever_started:
+            for command in (
                 SetPaused(name, False),
                 SetClockSkew(name, 0, 0),
                 SetImpairment(name, None),
             ):
-                await self._host_of(name).execute(order)
-        await self._restart(Restart(nodes=tuple(self._lived)))
+                await self._group_of(name).execute(command)
+        await self._restart(Restart(nodes=tuple(self._ever_started)))
 
-    # --- hosts ----------------------------------------------------------------------------------
+    # --- groups ---------------------------------------------------------------------------------
 
-    def _host_of(self, name: str) -> DaemonGroup:
+    def _group_of(self, name: str) -> DaemonGroup:
         return self.groups[self._number[name] % len(self.groups)]
 
-    def _by_host(self, names: Iterable[str]) -> list[tuple[DaemonGroup, tuple[str, ...]]]:
-        """Names in their order, those of one host together; hosts without any are left out."""
+    def _by_group(self, names: Iterable[str]) -> list[tuple[DaemonGroup, tuple[str, ...]]]:
+        """Split daemon names by their group, keeping their order and omitting empty groups."""
         groups: dict[int, list[str]] = {}
         for name in names:
             groups.setdefault(self._number[name] % len(self.groups), []).append(name)
         return [(self.groups[at], tuple(groups[at])) for at in sorted(groups)]
 
-    async def _ask(self, asked: list[tuple[DaemonGroup, Command[A]]]) -> list[A]:
-        """The replies of several groups, which work at the same time."""
-        if len(asked) == 1:
-            host, order = asked[0]
-            return [await host.execute(order)]
+    async def _execute_all(self, requests: list[tuple[DaemonGroup, Command[A]]]) -> list[A]:
+        """Execute (group, command) pairs concurrently, and return the replies in the same order."""
+        if len(requests) == 1:
+            host, command = requests[0]
+            return [await host.execute(command)]
         answers: dict[int, A] = {}
 
-        async def ask(number: int, host: DaemonGroup, order: Command[A]) -> None:
-            answers[number] = await host.execute(order)
+        async def execute(number: int, host: DaemonGroup, command: Command[A]) -> None:
+            answers[number] = await host.execute(command)
 
         async with trio.open_nursery() as nursery:
-            for number, (host, order) in enumerate(asked):
-                nursery.start_soon(ask, number, host, order)
-        return [answers[number] for number in range(len(asked))]
+            for number, (host, command) in enumerate(requests):
+                nursery.start_soon(execute, number, host, command)
+        return [answers[number] for number in range(len(requests))]
 
-    async def _look(self) -> list[NodeSnapshot]:
-        seen = await self._ask([(host, GetSnapshots()) for host in self.groups])
+    async def _snapshots(self) -> list[NodeSnapshot]:
+        seen = await self._execute_all([(host, GetSnapshots()) for host in self.groups])
         return [one for many in seen for one in many]
 
     async def _held(self) -> set[PacketId]:
-        """The packets in custody of any daemon."""
-        return {packet for one in await self._look() for packet in one.packets_held}
+        """Return the ids of the packets that any daemon has in custody."""
+        return {packet for one in await self._snapshots() for packet in one.packets_held}
 
-    async def _views(self) -> list[JobView | None]:
-        """Every job, in order, as its daemon has it; None while that is down."""
+    async def _jobs(self) -> list[JobView | None]:
+        """Return the state of each job, in submission order; None if its submitter is down."""
         views: list[JobView | None] = []
         for log in self.recorder.jobs.values():
             name = self._name_of(log.node)
-            found = await self._host_of(name).execute(GetJobs(((name, log.job),)))
+            found = await self._group_of(name).execute(GetJobs(((name, log.job),)))
             views += found
         return views
 

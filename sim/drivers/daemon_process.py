@@ -1,7 +1,7 @@
-"""One process of a real run: daemons on real sockets and disks, and commands from a pipe.
+"""A child process of the `real` driver, which runs daemons on real sockets and disks.
 
-sim/drivers/real_time.py starts `python -m sim.drivers.daemon_process`; it lives until its standard
-input ends.
+The controller (sim/drivers/real_time.py) starts it as `python -m sim.drivers.daemon_process` and
+sends it commands over standard input. The process exits when its standard input is closed.
 """
 
 from __future__ import annotations
@@ -41,33 +41,32 @@ from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology, build_topology
 
 UNSENT_MESSAGES_MAX = 65_536
-"""Messages that wait for the controller to read them."""
+"""Maximum number of messages queued for the controller; the process fails beyond that."""
 
 
 class DaemonProcess:
-    """Executes the commands of the controller on a `LocalDaemonGroup`."""
+    """Receives the controller's commands over a pipe and executes them on local daemons."""
 
     def __init__(self, channel: ProcessChannel[ToProcess]) -> None:
         self._channel = channel
         self._send, self._unsent = trio.open_memory_channel[FromProcess](UNSENT_MESSAGES_MAX)
 
     async def run(self) -> None:
-        """Until the controller closes the pipe."""
+        """Read the setup message, then execute commands until the controller closes the pipe."""
         setup = await self._channel.receive()
         if not isinstance(setup, ProcessSetup):
             return
         setting = build_topology(setup.scenario, Path(setup.folder))
         if setting.plan is not None:
-            load_compiled()  # before the mission's clock starts
+            load_compiled()  # this is slow, so do it before mission time starts
         try:
-            await self._live(setup, setting)
+            await self._serve(setup, setting)
         finally:
             with suppress(OSError):
-                Path(
-                    setup.homes_folder
-                ).parent.rmdir()  # the last of several processes finds it empty
+                # The processes share the parent folder, so only the last to exit can remove it.
+                Path(setup.homes_folder).parent.rmdir()
 
-    async def _live(self, setup: ProcessSetup, setting: Topology) -> None:
+    async def _serve(self, setup: ProcessSetup, setting: Topology) -> None:
         scenario = setup.scenario
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._send_all)
@@ -95,7 +94,7 @@ class DaemonProcess:
 
     def _on_notification(self, notification: Notification, at: Instant) -> None:
         match notification:
-            case PayloadArrived():  # its payload is not needed
+            case PayloadArrived():  # the controller does not need the payload
                 self._notify(DaemonNotification(at, arrived=replace(notification, payload=b"")))
             case PayloadLost():
                 self._notify(DaemonNotification(at, lost=notification))
@@ -112,9 +111,8 @@ class DaemonProcess:
         try:
             self._send.send_nowait(message)
         except trio.WouldBlock:
-            raise MeshError(
-                "yard-unheard", f"{UNSENT_MESSAGES_MAX} messages wait to be read"
-            ) from None
+            problem = f"the controller is not keeping up: {UNSENT_MESSAGES_MAX} messages are unread"
+            raise MeshError("yard-unheard", problem) from None
 
     async def _send_all(self) -> None:
         async for message in self._unsent:
@@ -131,16 +129,20 @@ async def _main(inbound: int, outbound: int) -> None:
 
 
 def main() -> None:
-    """Exit 0 when the input has ended, 1 with a line on stderr when something failed."""
+    """Run the process until standard input is closed.
+
+    The exit status is 0 after a normal shutdown and 1 after a failure. A `MeshError` is reported as
+    one line on standard error.
+    """
     inbound = os.dup(0)
     outbound = os.dup(1)
-    os.dup2(2, 1)  # prints go to stderr, not into the protocol
+    os.dup2(2, 1)  # redirect stdout to stderr, so that a print cannot corrupt the protocol
     try:
         trio.run(_main, inbound, outbound)
     except BaseExceptionGroup as group:
         error = first_error(group)
         if isinstance(error, trio.BrokenResourceError):
-            sys.exit(1)  # the controller is gone
+            sys.exit(1)  # the controller has exited
         if not isinstance(error, MeshError):
             raise
         sys.exit(f"{error.code}: {error.message}")

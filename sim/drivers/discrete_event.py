@@ -1,4 +1,7 @@
-"""The heap driver: bare nodes on an event queue, with everything else modelled, exactly."""
+"""The `heap` driver, a deterministic discrete-event simulation of a scenario.
+
+It runs the real node logic without daemons. Time, links, disks and shards are all modelled.
+"""
 
 from __future__ import annotations
 
@@ -54,11 +57,14 @@ from sim.world import World, WorldOptions, post_letter, submit_job
 T = TypeVar("T")
 
 NEW_OBJECTS_MAX = 100_000
-"""Between two collections of garbage; Python's own 700 cost a large mesh 6 % of its time."""
+"""Number of allocations between garbage collections during a simulation.
+
+With Python's default of 700, a large mesh spends 6% of its time collecting.
+"""
 
 
 class NodeMesh:
-    """A `Mesh` over a `World`: no method ever suspends."""
+    """The `Mesh` of the `heap` driver, backed by a `World`. Its async methods never suspend."""
 
     def __init__(
         self, scenario: Scenario, setting: Topology, seed: int, mode: Mode = "full"
@@ -85,7 +91,7 @@ class NodeMesh:
             Start: lambda action: self.world.start(*as_names(action.nodes)),
             Kill: self._kill,
             Restart: lambda action: self._each(action.nodes, self._restart),
-            Partition: self._part,
+            Partition: self._partition,
             Heal: self._heal,
             Outage: lambda action: self._cut_off(self._out | set(as_names(action.nodes))),
             Restore: lambda action: self._cut_off(self._out - set(as_names(action.nodes))),
@@ -121,10 +127,10 @@ class NodeMesh:
 
     async def outcome(self) -> Outcome:
         world = self.world
-        tally = self.world.recorder
+        recorder = self.world.recorder
         world.settle()
         counts = world.count_packets()
-        packets = tuple(map(copy, tally.sent.values()))
+        packets = tuple(map(copy, recorder.sent.values()))
         return Outcome(
             driver="heap",
             seed=self.seed,
@@ -132,19 +138,20 @@ class NodeMesh:
             finish=world.now,
             nodes=self.names,
             packets=packets,
-            letters=tuple(map(copy, tally.letters.values())),
+            letters=tuple(map(copy, recorder.letters.values())),
             jobs=tuple(
-                job_outcome(log, world.job(log.job), world.name_of) for log in tally.jobs.values()
+                job_outcome(log, world.job(log.job), world.name_of)
+                for log in recorder.jobs.values()
             ),
             samples=(*self._samples, *link_totals(world.links.all_links, self._name, world.now)),
             counters={
                 "events": world.events,
                 "trace_items": world.trace.count,
                 "packets_held": counts["held"],
-                "packets_repeated": tally.repeated,
-                **{f"note.{code}": count for code, count in sorted(tally.notes.items())},
+                "packets_repeated": recorder.repeated,
+                **{f"note.{code}": count for code, count in sorted(recorder.notes.items())},
             },
-            broken=tally.failures,
+            broken=recorder.failures,
             trace_hash=world.trace.hash if self.mode == "full" else _hash_of(packets),
             mode=self.mode,
         )
@@ -183,7 +190,7 @@ class NodeMesh:
         if self.world.host(name).node is None:
             self.world.restart(name)
 
-    def _part(self, action: Partition) -> None:
+    def _partition(self, action: Partition) -> None:
         self.world.partition(as_names(action.nodes), one_way=action.one_way)
 
     def _heal(self, action: Heal) -> None:
@@ -214,7 +221,14 @@ def run_mesh(
     keep: TraceSink | None = None,
     mode: Mode = "full",
 ) -> T:
-    """Run a body over a mesh of this driver. It never suspends, so no loop is needed."""
+    """Run the coroutine function `body` on a new mesh under the `heap` driver; return its result.
+
+    The mesh never suspends, so no event loop is needed. If `keep` is given, it receives the bytes
+    of the trace.
+
+    Raises:
+        ScenarioError: If `body` suspends by awaiting something other than the mesh.
+    """
     with _rare_collections():
         mesh = NodeMesh(scenario, setting, seed, mode)
         mesh.world.trace.sink = keep
@@ -225,12 +239,15 @@ def run_mesh(
             result: T = done.value
             return result
     coroutine.close()
-    raise ScenarioError("under the heap driver a script awaits nothing but its mesh", "script")
+    raise ScenarioError("under the heap driver a script may only await calls on its mesh", "script")
 
 
 @contextmanager
 def _rare_collections() -> Iterator[None]:
-    """Nodes make few cycles, and each collection of all walks every one of them."""
+    """Make garbage collection less frequent inside this context.
+
+    Nodes create few reference cycles, and every full collection has to traverse all nodes.
+    """
     thresholds = gc.get_threshold()
     gc.set_threshold(NEW_OBJECTS_MAX)
     try:
@@ -240,9 +257,9 @@ def _rare_collections() -> Iterator[None]:
 
 
 def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "full") -> World:
-    """The world of a scenario, started: all but those asleep."""
+    """Build the `World` of a scenario, and start all nodes except those listed as `asleep`."""
     node = scenario.node
-    physics = WorldOptions(
+    options = WorldOptions(
         loss=scenario.link.loss,
         commit_ns=parse_duration(node.commit),
         roster=roster_of(scenario, len(setting.names)),
@@ -254,7 +271,7 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
         check_invariants=scenario.invariants and mode == "full",
         drops_lost_frames=scenario.link.lost_frames == "dropped",
     )
-    world = _world_type(scenario, setting, mode)(seed, setting.plan, scenario.start, physics)
+    world = _world_type(scenario, setting, mode)(seed, setting.plan, scenario.start, options)
     flying = WorkPolicy(node.slots, craft=spacecraft_named(node.craft))
     for name, kind in zip(setting.names, setting.kinds, strict=True):
         work = flying if kind == "satellite" else WorkPolicy(node.ground_slots)
@@ -270,6 +287,7 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
 
 
 def _world_type(scenario: Scenario, setting: Topology, mode: Mode) -> type[World]:
+    """Return the fastest `World` class that can simulate the scenario in this mode."""
     if mode != "paths":
         return World if mode == "full" else PacketWorld
     plan = setting.plan

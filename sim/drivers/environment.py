@@ -1,7 +1,8 @@
-"""What the daemons of an experiment share: a clock, keys, a medium and an executor of shards.
+"""The environments that supply an experiment's daemons with clocks, keys, links and executors.
 
-`SimulatedEnvironment` is that of the full driver, `RealEnvironment` that of a process of the real
-one. `ExperimentEnvironment` has what both do alike: all follows from a seed and names.
+The `full` driver uses `SimulatedEnvironment`, and each process of the `real` driver uses a
+`RealEnvironment`. Their base class, `ExperimentEnvironment`, derives keys and random seeds from the
+run's seed and the daemons' names.
 """
 
 from __future__ import annotations
@@ -41,10 +42,10 @@ from sim.scenario.topology import Topology
 
 
 class ExperimentEnvironment(DaemonEnvironment, ABC):
-    """Keys and random generators from one seed, and the medium between the daemons.
+    """A daemon environment with seed-derived keys and randomness, and a modelled medium.
 
-    A daemon with the name of a site of the plan is there. Ends of the medium are numbered in the
-    order in which their names are first used.
+    A daemon that is named after a site of the contact plan is located at that site. Daemons get
+    their indices in the medium in the order in which their names are first used.
     """
 
     def __init__(
@@ -53,12 +54,12 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
         clock: MissionClock,
         pool: WorkerPool,
         plan: ContactPlan | None,
-        ways: EnvironmentOptions,
+        options: EnvironmentOptions,
     ) -> None:
         super().__init__(clock, pool, FixedPlan(plan))
         self.run_seed = seed
-        self.options = ways
-        self.medium = Medium(seed, plan, ways.loss)
+        self.options = options
+        self.medium = Medium(seed, plan, options.loss)
         self._plan = plan
         self._ends: dict[str, int] = {}
         self._lives: Counter[str] = Counter()
@@ -66,13 +67,13 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
 
     @abstractmethod
     def call_at(self, instant: Instant, call: Callable[..., None], *arguments: Any) -> None:
-        """Call a function at an instant of mission time."""
+        """Schedule a callback at a given mission time."""
 
     def call_after(self, delay_ns: Duration, call: Callable[..., None], *arguments: Any) -> None:
         self.call_at(self.clock.now() + delay_ns, call, *arguments)
 
     def endpoint_of(self, name: str) -> int:
-        """The index of a host in the medium; a new name is given the next, at its site."""
+        """Return a daemon's index in the medium, registering it and its site on first use."""
         if name not in self._ends:
             end = self._ends[name] = len(self._ends)
             if self._plan is not None and name in self._plan.names:
@@ -85,45 +86,54 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
     def add_hosts(
         self, names: tuple[str, ...], cables: tuple[tuple[str, str, Duration], ...]
     ) -> None:
-        """An end for every name, and the cables between them."""
+        """Register the named daemons in the medium, and add cables given as (a, b, light time)."""
         for name in names:
             self.endpoint_of(name)
         for a, b, light_ns in cables:
             self.medium.add_cable(self.endpoint_of(a), self.endpoint_of(b), light_ns)
 
-    def set_partitions(self, order: SetPartitions) -> None:
-        """Replace all partitions between daemons."""
-        barriers = self.medium.partitions
-        barriers.clear()
-        barriers.isolate_group(frozenset(map(self.endpoint_of, order.isolated_group)))
-        barriers.isolate_each(frozenset(map(self.endpoint_of, order.isolated_each)))
-        for a, b in order.cuts:
-            barriers.cut(self.endpoint_of(a), self.endpoint_of(b))
+    def set_partitions(self, command: SetPartitions) -> None:
+        """Replace all network partitions between daemons with those in the command."""
+        partitions = self.medium.partitions
+        partitions.clear()
+        partitions.isolate_group(frozenset(map(self.endpoint_of, command.isolated_group)))
+        partitions.isolate_each(frozenset(map(self.endpoint_of, command.isolated_each)))
+        for a, b in command.cuts:
+            partitions.cut(self.endpoint_of(a), self.endpoint_of(b))
 
-    def set_impairment(self, order: SetImpairment) -> None:
-        """Streams are late where the medium loses segments or carries less."""
-        end = self.endpoint_of(order.name)
-        bad = order.disturb
+    def set_impairment(self, command: SetImpairment) -> None:
+        """Set or clear the impairment of a daemon's links.
+
+        Only loss, burst loss and a reduced rate apply. On a reliable stream they all appear as
+        delay.
+        """
+        end = self.endpoint_of(command.name)
+        bad = command.disturb
         self.medium.impairments.pop(end, None)
         if bad is not None:
             self.medium.impairments[end] = Impairment(loss=bad.loss, burst=bad.burst, rate=bad.rate)
 
-    def set_clock_skew(self, order: SetClockSkew) -> None:
-        """The new clock never shows an earlier time than the daemon has read."""
-        last = self._skewed.get(order.name)
+    def set_clock_skew(self, command: SetClockSkew) -> None:
+        """Set the offset and drift of a daemon's clock, without letting its readings go
+        backwards.
+        """
+        last = self._skewed.get(command.name)
         now = self.clock.now()
         shown = last.read(now) if last else now
-        self._skewed[order.name] = SkewedClock(now, order.offset_ns, order.drift_ppm, shown)
+        self._skewed[command.name] = SkewedClock(now, command.offset_ns, command.drift_ppm, shown)
 
     async def start_clock(self, real: Instant) -> None:
-        """Start mission time at a real instant, where it does not run by itself."""
+        """Start mission time at the wall-clock time `real`. A simulated clock ignores this call."""
 
     def disconnect(self, name: str) -> None:
-        """A daemon is about to be killed: nothing that it sends from now on may arrive."""
+        """Cut off a daemon that is about to be killed, so that nothing more it sends can arrive.
+
+        The default implementation does nothing.
+        """
 
     @property
     def connections(self) -> int:
-        """Connections made so far, where that is known."""
+        """The number of connections made so far, or 0 if this environment does not count them."""
         return 0
 
     def node_clock(self, daemon: Daemon) -> ClockPort:
@@ -137,15 +147,16 @@ class ExperimentEnvironment(DaemonEnvironment, ABC):
 
     def seed(self, daemon: Daemon) -> int:
         life = self._lives[daemon.name]
-        self._lives[daemon.name] += 2  # a start and an end: as sim.engine.host.Host counts
+        self._lives[daemon.name] += 2  # like Host.incarnation, count the start and the crash
         return random_bits(self.run_seed, daemon.name, "node", life)
 
 
 class SimulatedEnvironment(ExperimentEnvironment):
-    """Simulated time and connections, within `trio.run(..., clock=clock)`.
+    """A daemon environment with simulated time and connections, for the `full` driver.
 
-    Keys, random generators, light time and order follow from (seed, name). Noise's ephemeral keys
-    do not: bytes differ from run to run, decisions do not.
+    Use it inside `trio.run(..., clock=clock)`. Keys, random numbers, light times and task order are
+    determined by the seed and the daemons' names. Noise's ephemeral keys are not, so the encrypted
+    bytes differ between runs while the nodes' decisions stay the same.
     """
 
     def __init__(
@@ -154,7 +165,7 @@ class SimulatedEnvironment(ExperimentEnvironment):
         clock: SimClock,
         start: Instant,
         plan: ContactPlan | None = None,
-        ways: EnvironmentOptions | None = None,
+        options: EnvironmentOptions | None = None,
     ) -> None:
         self.mission_clock = SimMissionClock(clock, start)
         super().__init__(
@@ -162,22 +173,23 @@ class SimulatedEnvironment(ExperimentEnvironment):
             self.mission_clock,
             WorkerPool(busy=clock.hold),
             plan,
-            ways or EnvironmentOptions(),
+            options or EnvironmentOptions(),
         )
         self.network = SimulatedNetwork(self.medium, self.mission_clock)
 
     def address_of(self, name: str) -> str:
+        """Return the multiaddr, including the peer id, on which the named daemon listens."""
         return f"{self.network.address_of(self.endpoint_of(name))}/p2p/{self.node_id_of(name)}"
 
     def call_at(self, instant: Instant, call: Callable[..., None], *arguments: Any) -> None:
         self.mission_clock.call_at(instant, call, *arguments)
 
-    def set_partitions(self, order: SetPartitions) -> None:
-        super().set_partitions(order)
+    def set_partitions(self, command: SetPartitions) -> None:
+        super().set_partitions(command)
         self.network.reachability_changed()
 
     def disconnect(self, name: str) -> None:
-        """Its connections end first, as the kernel, or silence, ends those of a dead process."""
+        """Close the connections of a daemon that is about to be killed, as its kernel would."""
         self.network.disconnect(self.endpoint_of(name))
 
     @property
@@ -199,11 +211,11 @@ class SimulatedEnvironment(ExperimentEnvironment):
 
 
 class RealEnvironment(ExperimentEnvironment):
-    """Real sockets, on which data is held for the light time of the medium's channels.
+    """A daemon environment with real sockets, on which frames are delayed by their light time.
 
-    Shards are modelled: they take their estimate on the mission's clock, so jobs are placed and end
-    as under the other drivers. `meshd demo` and the daemon's tests run real worker processes, which
-    take two seconds each to import.
+    Shards are modelled: each takes its estimated run time on the mission clock, so jobs are placed
+    and finish as under the other drivers. Real worker processes, which take two seconds each to
+    import their modules, are used by `meshd demo` and by the daemon's tests instead.
     """
 
     def __init__(
@@ -212,9 +224,9 @@ class RealEnvironment(ExperimentEnvironment):
         clock: HeldClock,
         nursery: trio.Nursery,
         setting: Topology,
-        ways: EnvironmentOptions,
+        options: EnvironmentOptions,
     ) -> None:
-        super().__init__(seed, clock, WorkerPool(), setting.plan, ways)
+        super().__init__(seed, clock, WorkerPool(), setting.plan, options)
         self.add_hosts(setting.names, setting.cables)
         self._held_clock = clock
         self._nursery = nursery
@@ -225,7 +237,7 @@ class RealEnvironment(ExperimentEnvironment):
         return self.clock.now()
 
     def call_at(self, instant: Instant, call: Callable[..., None], *arguments: Any) -> None:
-        """Call a function at an instant of mission time."""
+        """Schedule a callback at a given mission time, in a background task."""
         self._nursery.start_soon(self._call_at, instant, call, arguments)
 
     async def _call_at(
@@ -237,9 +249,9 @@ class RealEnvironment(ExperimentEnvironment):
     async def start_clock(self, real: Instant) -> None:
         await self._held_clock.start_at(real)
 
-    def set_partitions(self, order: SetPartitions) -> None:
-        """Links across a cut fall silent, and each end notices by itself."""
-        super().set_partitions(order)
+    def set_partitions(self, command: SetPartitions) -> None:
+        """Replace all partitions. Links across one go silent, and each end times out by itself."""
+        super().set_partitions(command)
         for name, daemon in self._daemons.items():
             for info in daemon.links.peers():
                 if not self._is_connected(name, info.node):
@@ -274,18 +286,20 @@ class RealEnvironment(ExperimentEnvironment):
 
 @dataclass(frozen=True, slots=True)
 class EnvironmentOptions:
-    """How hosts and links differ from ideal ones."""
+    """Settings for the hosts and links of an experiment with complete daemons."""
 
     loss: float = 0.0
-    """Probability that the medium loses a segment, which is then sent again and comes late."""
+    """The probability that a segment is lost, in which case it is retransmitted and
+    arrives late.
+    """
     speed: float = 1.0
-    """Speed of the hosts: a shard takes its estimate, divided by this."""
+    """The computing speed of the hosts, by which a shard's estimated run time is divided."""
     real_workers: bool = False
-    """Run shards in worker processes, with time held, instead of modelling them."""
+    """Whether shards run in real worker processes, with time frozen, instead of being modelled."""
 
 
 class DaemonClock:
-    """A daemon's own clock: that of the mission, or a skewed one."""
+    """The clock of one daemon, which shows mission time with any injected skew applied."""
 
     def __init__(self, clock: MissionClock, skewed: Callable[[], SkewedClock | None]) -> None:
         self._clock = clock
@@ -303,7 +317,7 @@ class DaemonClock:
 
 
 class FixedPlan(ContactPlanner):
-    """Gives the one contact plan of the experiment, whatever the time."""
+    """A contact planner that always returns the experiment's single precomputed plan."""
 
     def __init__(self, plan: ContactPlan | None) -> None:
         super().__init__()

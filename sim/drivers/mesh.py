@@ -1,4 +1,4 @@
-"""`Mesh`: the interface of all drivers to scenarios and scripts."""
+"""The interface through which scenarios and scripts control a mesh under any driver."""
 
 from __future__ import annotations
 
@@ -10,43 +10,51 @@ from sim.scenario.actions import Action
 
 
 class Mesh(Protocol):
-    """Nodes under one driver: `heap` (discrete_event.py), `full` (simulated_time.py) or `real`
-    (real_time.py).
+    """A mesh of nodes that runs under one of the drivers `heap`, `full` and `real`.
 
-    Time goes on in `run_until` alone. Waiting is real under `real`, simulated under the others;
-    under `heap` no method ever suspends.
+    The implementations are in discrete_event.py, simulated_time.py and real_time.py. Callers let
+    time pass with `run_until`, which waits in real time under `real` and in simulated time
+    otherwise. Under `heap`, no method ever suspends.
     """
 
     seed: int
     start: Instant
     names: tuple[str, ...]
-    """Every node, in the order of the plan."""
+    """The names of all nodes, in the order of the contact plan."""
 
     @property
     def now(self) -> Instant:
-        """Mission time."""
+        """The current mission time."""
         ...
 
     async def run_until(self, at: Instant) -> None:
-        """Let everything happen up to an instant, and what happens at it too."""
+        """Run the mesh up to and including the mission time `at`."""
         ...
 
     async def act(self, action: Action) -> str:
-        """Do it now, `at` or not. Gives the name of the packet or job that began, else "".
+        """Perform an action immediately, ignoring its `at` field.
 
-        Nodes are named as in `names`, no patterns. Raises InputError "unsupported-action" for
-        what this driver cannot do.
+        Nodes must be given by their exact names, not by patterns.
+
+        Returns:
+            The id of the packet, letter or job that the action created, or "" if there is none.
+
+        Raises:
+            InputError: "unsupported-action" if this driver cannot perform the action.
         """
         ...
 
     async def sample(self) -> None:
-        """Note the figures of this instant; `outcome` has them all."""
+        """Record the current values of the mesh's time series, which `outcome` returns later."""
         ...
 
     async def busiest_holder(self) -> str:
-        """The node with the most unfinished shards of all jobs, ties by name; "" for none."""
+        """Return the name of the node with the most unfinished shards, or "" if there are none.
+
+        Shards of all jobs are counted, and ties are broken by name.
+        """
         ...
 
     async def outcome(self) -> Outcome:
-        """What has become of everything so far."""
+        """Return the results so far: all packets, letters, jobs, samples and counters."""
         ...

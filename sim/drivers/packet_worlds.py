@@ -1,7 +1,7 @@
-"""The worlds of the quick modes, which have packets alone, no invariants and no trace.
+"""The `World` subclasses of the fast modes, which simulate only packets.
 
-`PacketWorld` is the mode `packets`. The mode `paths` is a `PathWorld`, or a `PlannedWorld` where
-nothing can fail.
+They check no invariants and keep no trace. The `packets` mode uses `PacketWorld`. The `paths` mode
+uses `PlannedWorld` if nothing in the scenario can fail, and `PathWorld` otherwise.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from sim.world import APPLICATION_IDS, World
 
 
 class PacketWorld(World):
-    """Every hop is an event in a node."""
+    """The world of the `packets` mode, in which reduced nodes handle every hop as an event."""
 
     node_type: ClassVar[type[PacketNode]] = PacketNode
     trace_type = NoTrace
@@ -49,7 +49,7 @@ class PacketWorld(World):
 
 
 class PathWorld(PacketWorld):
-    """Plain hops take the fast path."""
+    """The world of the `paths` mode, in which ordinary hops bypass the nodes' event handling."""
 
     links: FastPath
     link_layer_type: ClassVar[type[FastPath]] = FastPath
@@ -59,7 +59,8 @@ class PathWorld(PacketWorld):
             self.deliver(host, offer)
 
     def handle_event(self, host: Host, event: Event) -> None:
-        if type(event) is not FrameReceived:  # of frames the link layer knows which concern packets
+        # For frames, the link layer has already settled the host if that was necessary.
+        if type(event) is not FrameReceived:
             self.links.settle(host)
         super().handle_event(host, event)
 
@@ -68,7 +69,10 @@ class PathWorld(PacketWorld):
 
 
 class PlannedWorld(PathWorld):
-    """Links come up and end by arithmetic too, and so go most packets. No node gossips."""
+    """A `paths` world for scenarios without failures, in which nodes do not gossip.
+
+    Links are derived from the contact plan, and most packets are computed in bulk in advance.
+    """
 
     plan: ContactPlan
     links: PlannedLinks
@@ -77,7 +81,11 @@ class PlannedWorld(PathWorld):
     _computed: Mapping[str, ComputedPacket] = MappingProxyType({})
 
     def foresee(self, traffic: Iterable[tuple[Instant, Send | Ping]], end: Instant) -> None:
-        """Take all that will be sent until `end`, in order, once all nodes have been started."""
+        """Schedule all links until `end`, and precompute as much of the traffic as possible.
+
+        Call this after all nodes have been started. `traffic` must list every packet and ping of
+        the run in chronological order.
+        """
         self.links.follow_plan(self.plan, end)
         router = Router(self.hosts_by_index[0].id)
         for event in (RosterLoaded(self.roster), PlanLoaded(self.plan)):
@@ -91,7 +99,7 @@ class PlannedWorld(PathWorld):
         self.links.add_computed(hops, np.array(at_sites))
 
     def _packet(self, name: PacketId, at: Instant, action: Send | Ping) -> Packet:
-        """As it leaves its source, with a stand-in for its code."""
+        """Build a packet as it would leave its source, with a placeholder for its MAC."""
         source = self.hosts[action.source].id
         destination = self.hosts[action.destination].id
         port, payload, lifetime_ns, durable = packet_of(action)
@@ -103,7 +111,10 @@ class PlannedWorld(PathWorld):
         )
 
     def _offer(self, host: Host, offer: PayloadOffered, sent: PacketOutcome) -> None:
-        """What becomes of a computed packet is noted as it leaves: it ends before the run does."""
+        """Send a packet, or record its outcome immediately if it was precomputed.
+
+        Recording the arrival early is safe, because precomputed packets arrive before the run ends.
+        """
         computed = self._computed.get(offer.packet)
         names = self.plan.names
         if computed is None:
@@ -122,7 +133,10 @@ class PlannedWorld(PathWorld):
 
 
 class PlannedCensus:
-    """As `NodeCensus`, of a world in which all nodes live, know each other and keep to the plan."""
+    """The equivalent of `NodeCensus` for a `PlannedWorld`: counts nodes, links and held packets.
+
+    It assumes that all nodes are up, know each other and follow the contact plan.
+    """
 
     def __init__(self, world: PlannedWorld) -> None:
         self._world = world
@@ -143,7 +157,7 @@ class PlannedCensus:
 
 
 def packet_of(action: Send | Ping) -> tuple[str, bytes, Duration, bool]:
-    """Port, payload, lifetime, and whether it is durable."""
+    """Return (port, payload, lifetime in ns, durable) for a `send` or `ping` action."""
     port = PING_PORT if isinstance(action, Ping) else "app"
     durable = isinstance(action, Send) and action.durable
     return port, _payload(action.size_bytes), parse_duration(action.lifetime), durable

@@ -1,4 +1,4 @@
-"""Messages between the controller of a real run and its daemon processes, over a pipe."""
+"""The pipe protocol between the `real` driver's controller and its daemon processes."""
 
 from __future__ import annotations
 
@@ -17,39 +17,52 @@ from sim.scenario.schema import Scenario
 M = TypeVar("M")
 
 LENGTH_BYTES = 4
+"""Size of the big-endian length prefix of each message."""
+
 MESSAGE_BYTES_MAX = 1 << 28
+"""Maximum size of one encoded message, 256 MiB."""
+
 _READ_BYTES = 65_536
+"""Maximum number of bytes read from the pipe in one call."""
 
 
 class ProcessSetup(msgspec.Struct, frozen=True, tag=True):
-    """The first message to a daemon process."""
+    """The first message to a daemon process, which tells it what to run."""
 
     scenario: Scenario
     folder: str
-    """Where the scenario's files are."""
+    """The folder against which the scenario's file names are resolved."""
     homes_folder: str
+    """The folder in which the process creates the homes of its daemons."""
     seed: int
     speed: float
+    """The rate of mission time relative to real time."""
 
 
 class CommandRequest(msgspec.Struct, frozen=True, tag=True):
+    """A command for a daemon process, with a number that the reply repeats."""
+
     number: int
     command: AnyCommand
 
 
 class CommandReply(msgspec.Struct, frozen=True, tag=True):
+    """The msgpack-encoded result of the request with the same `number`."""
+
     number: int
     body: msgspec.Raw
 
 
 class CommandError(msgspec.Struct, frozen=True, tag=True):
+    """The `MeshError` with which the request with the same `number` failed."""
+
     number: int
     code: str
     message: str
 
 
 class DaemonNotification(msgspec.Struct, frozen=True, tag=True, omit_defaults=True):
-    """A notification of a daemon: exactly one field is set."""
+    """A daemon's notification and its mission time. Exactly one field besides `at` is set."""
 
     at: Instant
     arrived: PayloadArrived | None = None
@@ -73,7 +86,10 @@ FromProcess: TypeAlias = CommandReply | CommandError | DaemonNotification
 
 
 class ProcessChannel(Generic[M]):
-    """Messages of one union in, any out: each a length in 4 bytes, then msgpack."""
+    """A bidirectional channel of msgpack messages, each with a 4-byte length prefix.
+
+    Incoming messages are decoded as the union type `kind`. Any struct can be sent.
+    """
 
     def __init__(
         self, inbound: trio.abc.ReceiveStream, outbound: trio.abc.SendStream, kind: Any
@@ -85,19 +101,30 @@ class ProcessChannel(Generic[M]):
         self._sending = trio.Lock()
 
     async def send(self, message: msgspec.Struct) -> None:
-        """Raises trio.BrokenResourceError when the other end is gone."""
+        """Send one message.
+
+        Raises:
+            trio.BrokenResourceError: If the other end has closed the pipe.
+            MeshError: "message-too-long" if the message exceeds `MESSAGE_BYTES_MAX`.
+        """
         data = msgspec.msgpack.encode(message)
         if len(data) > MESSAGE_BYTES_MAX:
-            raise MeshError("message-too-long", f"{type(message).__name__} of {len(data)} bytes")
+            what = f"a {type(message).__name__} message of {len(data)} bytes"
+            raise MeshError("message-too-long", f"{what} exceeds the limit of {MESSAGE_BYTES_MAX}")
         async with self._sending:
             await self._outbound.send_all(len(data).to_bytes(LENGTH_BYTES, "big") + data)
 
     async def receive(self) -> M | None:
-        """The next message; None once the other end is gone, also in the middle of a message."""
+        """Return the next message, or None once the other end has closed, even in mid-message.
+
+        Raises:
+            MeshError: "message-too-long" if the length prefix exceeds `MESSAGE_BYTES_MAX`.
+        """
         head = await self._take(LENGTH_BYTES)
         length = int.from_bytes(head or b"", "big")
         if length > MESSAGE_BYTES_MAX:
-            raise MeshError("message-too-long", f"a message of {length} bytes")
+            what = f"a message of {length} bytes"
+            raise MeshError("message-too-long", f"{what} exceeds the limit of {MESSAGE_BYTES_MAX}")
         body = await self._take(length) if head else None
         return None if body is None else self._decoder.decode(body)
 

@@ -1,8 +1,9 @@
-"""The real driver: the same daemons in processes of their own, on loopback TCP.
+"""The `real` driver, which runs complete daemons in several processes over loopback TCP.
 
-A controller starts processes of daemons (sim/drivers/daemon_process.py) and sends them commands
-over their standard input and output; the daemons know each other by roster and gossip alone. All
-follow one mission clock, in real time or faster; frames are held for their light time.
+A controller starts the processes (sim/drivers/daemon_process.py) and exchanges commands and replies
+with them over their standard input and output. The daemons learn about each other only from the
+roster and from gossip. They share one mission clock, which runs at a fixed multiple of real time,
+and frames are delayed by their light time.
 """
 
 from __future__ import annotations
@@ -47,26 +48,43 @@ from sim.scenario.topology import Topology
 T = TypeVar("T")
 
 LATENESS_MAX_NS = 20 * SECOND
-"""A run that is later is ended: its leases and time-outs, of 6 s, have long judged the computer."""
+"""Maximum mission time by which a run may fall behind its schedule before it is aborted.
+
+Leases and timeouts last about 6 s, so a later run would measure the computer, not the mesh.
+"""
 
 PROCESSES_MAX = 64
+"""Maximum number of daemon processes in one run."""
+
 SPEED_MAX = 10.0
-"""Leases and time-outs are mission time; software is not faster for it."""
+"""Maximum rate of mission time relative to real time.
+
+Leases and timeouts are in mission time, so they shrink with the speed while the software gets no
+faster.
+"""
 
 CLOCK_START_DELAY_NS = 100 * MILLISECOND
-"""How long the command to start takes to reach every process."""
+"""Delay before mission time starts, which lets the start command reach every process."""
 
 SHUTDOWN_TIMEOUT_S = 10.0
-"""A process that has not ended by then is killed."""
+"""Time that a daemon process is given to exit before it is killed."""
 
 STDERR_TAIL_BYTES = 2_000
+"""Number of trailing bytes of a dead process's standard error that the error message quotes."""
 
 
 class RemoteDaemonGroup:
-    """Daemons in another process. `read_replies` runs until `closing`."""
+    """The controller's proxy for the daemons in one child process.
+
+    `read_replies` must run in a background task for as long as commands are executed.
+    """
 
     def __init__(
-        self, name: str, process: trio.Process, log: IO[bytes], hear: NotificationCallback
+        self,
+        name: str,
+        process: trio.Process,
+        log: IO[bytes],
+        on_notification: NotificationCallback,
     ) -> None:
         self.name = name
         self.process = process
@@ -76,16 +94,20 @@ class RemoteDaemonGroup:
         )
         self.closing = False
         self._log = log
-        self._hear = hear
+        self._on_notification = on_notification
         self._requests = 0
         self._waiting: dict[int, tuple[trio.Event, list[CommandReply | CommandError]]] = {}
 
     async def execute(self, command: Command[A]) -> A:
-        """Raises the MeshError with which the process refused."""
+        """Send a command to the process and return its reply.
+
+        Raises:
+            MeshError: The error that the command raised in the child process.
+        """
         self._requests += 1
         number = self._requests
         answered, box = self._waiting[number] = (trio.Event(), [])
-        with suppress(trio.BrokenResourceError):  # it has ended: `read_replies` reports that
+        with suppress(trio.BrokenResourceError):  # `read_replies` reports a dead process
             await self.channel.send(CommandRequest(number, command))  # type: ignore[arg-type]
         await answered.wait()
         answer = box[0]
@@ -95,10 +117,14 @@ class RemoteDaemonGroup:
         return reply
 
     async def read_replies(self) -> None:
-        """Hand on notifications and replies. Raises MeshError "yard-died" if the process ends."""
+        """Dispatch the process's replies and notifications until its output ends.
+
+        Raises:
+            MeshError: "yard-died" if the process exits before `close` is called.
+        """
         while (message := await self.channel.receive()) is not None:
             if isinstance(message, DaemonNotification):
-                self._hear(message.notification, message.at)
+                self._on_notification(message.notification, message.at)
             else:
                 answered, box = self._waiting.pop(message.number)
                 box.append(message)
@@ -115,7 +141,7 @@ class RemoteDaemonGroup:
         return f"Its last output:\n{text}" if text else "It printed nothing."
 
     async def close(self) -> None:
-        """End the process, with its daemons and their homes."""
+        """Shut down the process with its daemons, and kill it if it does not exit in time."""
         self.closing = True
         assert self.process.stdin is not None
         with trio.move_on_after(SHUTDOWN_TIMEOUT_S):
@@ -128,7 +154,7 @@ class RemoteDaemonGroup:
 
 
 class RealMesh(DaemonMesh):
-    """A `Mesh` of daemons in several processes."""
+    """The `Mesh` of the `real` driver, whose daemons run in several processes in real time."""
 
     driver = "real"
 
@@ -143,11 +169,11 @@ class RealMesh(DaemonMesh):
         super().__init__(scenario, setting, seed, nursery)
         self.clock = HeldClock(scenario.start, speed)
         self._late_ns: Duration = 0
-        """The most by which an action was late, as this computer did not keep up."""
+        """The longest delay, in mission time, with which a scheduled time has been reached."""
 
-    async def _set_off(self) -> None:
+    async def _start_clock(self) -> None:
         real = self.clock.real() + CLOCK_START_DELAY_NS
-        await self._ask([(host, StartClock(real)) for host in self.groups])
+        await self._execute_all([(host, StartClock(real)) for host in self.groups])
         await self.clock.start_at(real)
 
     @property
@@ -155,13 +181,17 @@ class RealMesh(DaemonMesh):
         return self.clock.now()
 
     async def run_until(self, at: Instant) -> None:
-        """Raises MeshError "fell-behind" when the computer is too slow for a meaningful run."""
+        """Sleep until the mission time `at`.
+
+        Raises:
+            MeshError: "fell-behind" if the computer is too slow for the run to be meaningful.
+        """
         await trio.sleep(self.clock.real_seconds_until(at))
         self._late_ns = max(self._late_ns, self.now - at)
         if self._late_ns > LATENESS_MAX_NS:
-            raise MeshError("fell-behind", self._behind(at))
+            raise MeshError("fell-behind", self._fell_behind_message(at))
 
-    def _behind(self, at: Instant) -> str:
+    def _fell_behind_message(self, at: Instant) -> str:
         speed = self.clock.speed
         processes = len(self.groups)
         cores = usable_cores()
@@ -169,9 +199,9 @@ class RealMesh(DaemonMesh):
         return (
             f"{(at - self.start) / SECOND:.0f} s after the start this computer was"
             f" {self._late_ns / SECOND:.1f} s late: {len(self._alive)} daemons in {processes}"
-            f" processes at speed {speed:g} are more than its {cores} processors carry beside all"
-            f" else (load {os.getloadavg()[0]:.1f}). Try --speed {speed / 4:g},{more} or end what"
-            f" else runs; --driver full needs no real time"
+            f" processes at speed {speed:g} are too much for its {cores} cores (load average"
+            f" {os.getloadavg()[0]:.1f}). Try --speed {speed / 4:g},{more} or stop other programs."
+            f" Or use --driver full, which runs in simulated time"
         )
 
     async def outcome(self) -> Outcome:
@@ -180,7 +210,11 @@ class RealMesh(DaemonMesh):
         return replace(outcome, counters=counters)
 
     async def _held(self) -> set[PacketId]:
-        """Three looks, as a packet may pass from a process not yet asked to one already asked."""
+        """Return the ids of the packets in custody, merged from three rounds of snapshots.
+
+        One round could miss a packet that moves from a process not yet queried to one already
+        queried.
+        """
         held: set[PacketId] = set()
         for _ in range(3):
             held |= await super()._held()
@@ -189,15 +223,21 @@ class RealMesh(DaemonMesh):
 
 @asynccontextmanager
 async def open_daemon_processes(
-    count: int, setup: Callable[[Path], ProcessSetup], hear: NotificationCallback
+    count: int, setup: Callable[[Path], ProcessSetup], on_notification: NotificationCallback
 ) -> AsyncIterator[tuple[RemoteDaemonGroup, ...]]:
-    """Processes, each with a folder for its homes; in the end no process and no folder is left."""
+    """Start `count` daemon processes, and stop them and delete their folders on exit.
+
+    Args:
+        count: The number of processes.
+        setup: Builds a process's setup message from the folder for its daemons' homes.
+        on_notification: Called with every notification from a daemon and its mission time.
+    """
     folder = Path(tempfile.mkdtemp(prefix="meshd-real-"))
     groups: list[RemoteDaemonGroup] = []
     try:
         async with trio.open_nursery() as nursery:
             for number in range(count):
-                group = await _start(f"process {number + 1} of {count}", hear)
+                group = await _start(f"process {number + 1} of {count}", on_notification)
                 groups.append(group)
                 nursery.start_soon(group.read_replies)
                 await group.channel.send(setup(folder / f"process-{number}"))
@@ -211,9 +251,12 @@ async def open_daemon_processes(
             await trio.to_thread.run_sync(lambda: rmtree(folder, ignore_errors=True))
 
 
-async def _start(name: str, hear: NotificationCallback) -> RemoteDaemonGroup:
-    """In a session of its own: Ctrl-C is for the controller, which then ends its processes."""
-    log = tempfile.TemporaryFile()  # noqa: SIM115 - the process writes to it until its end
+async def _start(name: str, on_notification: NotificationCallback) -> RemoteDaemonGroup:
+    """Start one daemon process in a new session.
+
+    Ctrl-C then reaches only the controller, which shuts its processes down in order.
+    """
+    log = tempfile.TemporaryFile()  # noqa: SIM115 - must stay open until the process exits
     process = await trio.lowlevel.open_process(
         [sys.executable, "-m", "sim.drivers.daemon_process"],
         stdin=PIPE,
@@ -221,7 +264,7 @@ async def _start(name: str, hear: NotificationCallback) -> RemoteDaemonGroup:
         stderr=log,
         start_new_session=True,
     )
-    return RemoteDaemonGroup(name, process, log, hear)
+    return RemoteDaemonGroup(name, process, log, on_notification)
 
 
 def run_mesh(
@@ -232,16 +275,23 @@ def run_mesh(
     processes: int = 2,
     speed: float = 1.0,
 ) -> T:
-    """Run a body over a mesh of this driver: a trio run and some processes of its own.
+    """Run the coroutine function `body` on a new mesh under the `real` driver; return its result.
 
-    Raises InputError for what it cannot run, MeshError "yard-died" when a process ends.
+    This starts its own trio event loop and up to `processes` child processes. `speed` is the rate
+    of mission time relative to real time.
+
+    Raises:
+        InputError: If `processes` or `speed` is out of range, or the scenario has link loss.
+        MeshError: "yard-died" if a child process exits unexpectedly.
     """
     if not 1 <= processes <= PROCESSES_MAX:
-        raise InputError("bad-processes", f"1 to {PROCESSES_MAX} processes, not {processes}")
+        message = f"the number of processes must be from 1 to {PROCESSES_MAX}, not {processes}"
+        raise InputError("bad-processes", message)
     if not 0 < speed <= SPEED_MAX:
-        raise InputError("bad-speed", f"real daemons go at most {SPEED_MAX:g} times as fast")
+        message = f"the real driver needs a speed above 0 and at most {SPEED_MAX:g}, not {speed:g}"
+        raise InputError("bad-speed", message)
     if scenario.link.loss:
-        why = "loopback TCP loses nothing (under full, what is lost comes late)"
+        why = "loopback TCP has no loss; use the full driver, which models loss as delay"
         raise ScenarioError(f"the real driver needs link.loss = 0: {why}", "link.loss")
 
     async def main() -> T:

@@ -1,4 +1,4 @@
-"""Real workers in simulated time: results that workers compute, at the time estimated for them."""
+"""Runs shards on real workers in simulated time, and reports each at its estimated finish time."""
 
 from __future__ import annotations
 
@@ -12,11 +12,12 @@ from sim.engine.modelled_shards import CallAfter, PostEvent
 
 
 class TimedExecutor:
-    """`ports.ExecutorPort` over real workers: real results, at the time they were estimated for.
+    """An `ExecutorPort` that runs shards on real workers but gives them their estimated run time.
 
-    Time is held while the workers are out, so each ends at the instant it began; the estimate is
-    added then, and stands for the wall time, which no two runs would share. Results of one instant
-    are reported in the order in which they were asked for, whichever worker was faster.
+    Simulated time is frozen while a worker runs, so a result is ready at the instant at which its
+    shard started. It is reported once the estimated time has passed, and the estimate replaces the
+    measured wall time, which would differ between runs. Results that are due at the same instant
+    are reported in the order in which the shards were started, whichever worker was faster.
     """
 
     def __init__(
@@ -31,7 +32,7 @@ class TimedExecutor:
         self._post = post
         self._speed = speed
         self._runs: dict[str, int] = {}
-        """Shards that run, or whose results wait for their time, each under a number of its own."""
+        """The shards whose results have not been reported yet, each with a unique serial number."""
         self._results: dict[str, ShardFinished] = {}
         self._count = 0
 

@@ -1,7 +1,8 @@
-"""The full driver: whole daemons in one trio run, in simulated time.
+"""The `full` driver, which runs complete daemons in one trio event loop in simulated time.
 
-The trio driver, libp2p hosts with Noise and yamux, SQLite and the control API are those of
-`meshd up`; clock, connections, keys and random numbers are simulated (environment.py).
+The daemon's event loop, the libp2p hosts with Noise and yamux, SQLite and the control API are the
+same as in `meshd up`. The clock, connections, keys and random numbers are simulated
+(environment.py).
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ T = TypeVar("T")
 
 
 class SimulatedMesh(DaemonMesh):
-    """A `Mesh` of daemons in one fleet. `launch` it before anything else."""
+    """The `Mesh` of the `full` driver, whose daemons share one process. Call `launch` first."""
 
     driver = "full"
 
@@ -54,8 +55,8 @@ class SimulatedMesh(DaemonMesh):
         await super().launch()
         await self.environment.mission_clock.clock.settle()
 
-    async def _set_off(self) -> None:
-        """Simulated time passes by itself once nothing more can happen."""
+    async def _start_clock(self) -> None:
+        """Do nothing, because simulated time advances by itself whenever all tasks are idle."""
 
     @property
     def now(self) -> Instant:
@@ -71,12 +72,14 @@ class SimulatedMesh(DaemonMesh):
         return replace(outcome, counters=counters, trace_hash=self.trace.hash)
 
     def _address_of(self, name: str) -> str:
-        """Known before the daemon runs: nodes with a cable to it dial it from the start."""
+        """Return a daemon's address, which is known before it starts so that peers can
+        dial early.
+        """
         return self.environment.address_of(name)
 
 
 class _TracedDaemonGroup(LocalDaemonGroup):
-    """A group that traces all events and effects of its nodes."""
+    """A daemon group that records all events and effects of its nodes in one trace."""
 
     def __init__(
         self,
@@ -84,19 +87,19 @@ class _TracedDaemonGroup(LocalDaemonGroup):
         setting: Topology,
         environment: ExperimentEnvironment,
         fleet: DaemonFleet,
-        hear: NotificationCallback,
+        on_notification: NotificationCallback,
     ) -> None:
-        super().__init__(scenario, setting, environment, fleet, hear)
+        super().__init__(scenario, setting, environment, fleet, on_notification)
         self.trace = Trace()
         self._names = setting.names
 
-    def _follow(self, daemon: Daemon) -> None:
-        super()._follow(daemon)
+    def _subscribe(self, daemon: Daemon) -> None:
+        super()._subscribe(daemon)
         daemon.driver.journal = _TraceJournal(self.trace, self._names.index(daemon.name))
 
 
 class _TraceJournal:
-    """Adds the events and effects of one node to a trace."""
+    """A journal for a daemon's driver that adds the node's events and effects to a trace."""
 
     def __init__(self, trace: Trace, index: int) -> None:
         self._trace = trace
@@ -118,7 +121,10 @@ def run_mesh(
     body: Callable[[Mesh], Coroutine[Any, Any, T]],
     keep: TraceSink | None = None,
 ) -> T:
-    """Run a body over a mesh of this driver, in a trio run of its own."""
+    """Run the coroutine function `body` on a new mesh under the `full` driver; return its result.
+
+    This starts its own trio event loop. If `keep` is given, it receives the bytes of the trace.
+    """
     clock = SimClock(seed)
 
     async def main() -> T:

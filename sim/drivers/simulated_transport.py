@@ -1,8 +1,9 @@
-"""A libp2p transport without sockets: byte streams between simulated hosts, as TCP carries them.
+"""A libp2p transport without sockets, which models TCP connections between simulated hosts.
 
-`SimulatedNetwork` has the listeners and connections of one mesh. A stream arrives in order, whole,
-and no faster than light. What the medium loses is sent again and delays all behind it; at a cut the
-stream stalls, and breaks once its silence is noticed.
+`SimulatedNetwork` holds the listeners and connections of one mesh. Data arrives complete, in order
+and no earlier than the light time allows. A lost segment is retransmitted and delays all later data
+(head-of-line blocking). During a partition a stream stalls, and after `SILENCE_NS` the connection
+breaks.
 """
 
 from __future__ import annotations
@@ -27,30 +28,41 @@ from sim.engine.links import SILENCE_NS
 from sim.engine.medium import Link, Medium, Transmission
 
 WINDOW_BYTES = 1 << 20
-"""Bytes written and not yet read at the other end, beyond which a writer waits: the buffers of a
-socket. yamux has less than this under way on a stream."""
+"""Flow-control window: a writer blocks once this many bytes are unread at the other end.
+
+It models a socket's buffers. yamux keeps less than this in flight on one stream.
+"""
 
 SEGMENT_BYTES = 65_536
+"""Maximum size of a segment, the unit in which data is transmitted and lost."""
 
 RESEND_NS = 200 * MILLISECOND
-"""Lost data is sent again so long after a round trip: TCP's shortest time-out on Linux."""
+"""Time added to one round trip before a lost segment is retransmitted: Linux's minimum TCP RTO."""
 
 SocketAddress: TypeAlias = tuple[str, int]
-"""Host and port."""
+"""An IP address and a port number."""
 
 AddressPair: TypeAlias = tuple[SocketAddress, SocketAddress]
 
 CLOSE_GRACE_S = 1.0
-"""An accepted connection's handler may tidy up for so long after a close, as in meshd/adapters."""
+"""Time for which the handler of a closed inbound connection may clean up, as in meshd/adapters."""
 
 PORT = 4001
+"""The TCP port on which every simulated host listens."""
 
 _FIRST_HOST = IPv4Address("127.1.0.0")
-"""Loopback addresses, one an end: daemons that listen on loopback alone take work from others."""
+"""The IP address of host 0; the other hosts follow consecutively.
+
+These are loopback addresses because a daemon that listens only on loopback accepts work from other
+nodes.
+"""
 
 
 class SimulatedNetwork:
-    """All listeners and connections, by ends: indices, as in `Medium`."""
+    """All listeners and connections of a simulated mesh.
+
+    A host is identified by its "end", which is its index in the `Medium`.
+    """
 
     def __init__(self, medium: Medium, mission: SimMissionClock) -> None:
         self.medium = medium
@@ -60,30 +72,32 @@ class SimulatedNetwork:
         self._connections: dict[LinkId, SimulatedConnection] = {}
 
     def transport(self, end: int) -> SimulatedTransport:
-        """The transport of the libp2p host at an end."""
+        """Create the libp2p transport for the host with index `end`."""
         return SimulatedTransport(self, end)
 
     @staticmethod
     def host_of(end: int) -> str:
+        """Return the IP address of the host with index `end`."""
         return str(_FIRST_HOST + end)
 
     @classmethod
     def address_of(cls, end: int) -> str:
-        """The multiaddr an end listens on."""
+        """Return the multiaddr on which the host with index `end` listens."""
         return f"/ip4/{cls.host_of(end)}/tcp/{PORT}"
 
     @staticmethod
     def endpoint_of(address: Multiaddr) -> int:
+        """Return the index of the host that a multiaddr refers to."""
         return int(IPv4Address(address.value_for_protocol("ip4"))) - int(_FIRST_HOST)
 
     def disconnect(self, end: int) -> None:
-        """A host has died: its kernel, or silence, ends its connections."""
+        """Close a crashed host's listener and connections, as its kernel would."""
         self.listeners.pop(end, None)
         for connection in self._of(end):
             connection.sockets[connection.link.side(end)].close_now()
 
     def reachability_changed(self) -> None:
-        """The medium was cut somewhere: connections across break when their silence is noticed."""
+        """Start a timeout for every connection that crosses a partition. Call this after a cut."""
         for connection in self._living():
             connection.reachability_changed()
 
@@ -98,7 +112,7 @@ class SimulatedNetwork:
         return list(self._connections.values())
 
     def connect(self, a: int, b: int) -> SimulatedConnection | None:
-        """A connection from a to b over the channel that they have now; None without one."""
+        """Create a connection from host `a` to host `b`, or return None if they have no channel."""
         channel = self.medium.channel_between(a, b, self.mission.now())
         if channel is None:
             return None
@@ -112,15 +126,18 @@ class SimulatedNetwork:
 
 
 class SimulatedTransport(ITransport):
-    """The transport of one simulated host."""
+    """The libp2p transport through which one simulated host dials and listens."""
 
     def __init__(self, network: SimulatedNetwork, end: int) -> None:
         self.network = network
         self.end = end
 
     async def dial(self, maddr: Multiaddr) -> IRawConnection:
-        """Takes two light times. Without an answer it waits for ever, as for a satellite that is
-        not there: the caller has its own time-out."""
+        """Connect to an address, which takes one round trip.
+
+        If the peer is unreachable or not listening, this blocks forever, as it would for an absent
+        satellite. The caller must apply its own timeout.
+        """
         network = self.network
         mission = self.network.mission
         other = network.endpoint_of(maddr)
@@ -154,7 +171,7 @@ class SimulatedTransport(ITransport):
 
 
 class SimulatedListener(IListener):
-    """Hands what was dialled to the host's handler."""
+    """A libp2p listener that passes simulated inbound connections to the host's handler."""
 
     def __init__(self, transport: SimulatedTransport, handler: THandler) -> None:
         self.background_nursery: trio.Nursery | None = None  # set by Swarm before it calls listen
@@ -163,7 +180,7 @@ class SimulatedListener(IListener):
         self._addresses: tuple[Multiaddr, ...] = ()
 
     async def listen(self, maddr: Multiaddr) -> None:
-        """Listen on this host's one address, whatever was asked for, as on port 0."""
+        """Listen on the host's fixed simulated address, ignoring `maddr`."""
         network = self._transport.network
         end = self._transport.end
         if end in network.listeners:
@@ -181,7 +198,10 @@ class SimulatedListener(IListener):
         return self._addresses
 
     def accept(self, socket: SimulatedSocket) -> None:
-        """The last message of the handshake has arrived."""
+        """Start the handler for an inbound connection whose TCP handshake has just completed.
+
+        The connection is closed instead if the host has stopped listening.
+        """
         network = self._transport.network
         nursery = self.background_nursery
         if network.listeners.get(self._transport.end) is not self or nursery is None:
@@ -193,14 +213,14 @@ class SimulatedListener(IListener):
         try:
             with socket.scope:
                 await self._handler(socket)
-        except Exception as error:  # noqa: BLE001 - as with sockets, a bad handshake is its own end
+        except Exception as error:  # noqa: BLE001 - a failed handshake affects only its connection
             logging.getLogger(__name__).debug("an inbound connection failed: %r", error)
         finally:
             socket.close_now()
 
 
 class SimulatedConnection:
-    """One connection: what the medium carries between two sockets."""
+    """A simulated TCP connection, which consists of two sockets joined by a link of the medium."""
 
     def __init__(
         self, medium: Medium, mission: SimMissionClock, link: Link, names: AddressPair
@@ -214,10 +234,12 @@ class SimulatedConnection:
 
     @property
     def living(self) -> bool:
+        """Whether at least one of the two sockets is still open."""
         return any(socket.open for socket in self.sockets)
 
     @property
     def joined(self) -> bool:
+        """Whether no partition separates the two hosts."""
         return self.medium.is_connected(*self.link.ends)
 
     @property
@@ -226,17 +248,18 @@ class SimulatedConnection:
 
     @property
     def passes(self) -> bool:
-        """Whether data passes now."""
+        """Whether data can get through now: there is no partition and the contact has not ended."""
         return self.joined and self.link.channel.open_at(self.mission.now())
 
     def abort(self) -> None:
-        """Both ends close the connection: each has noticed that nothing passes."""
+        """Break the connection at both ends, as after a timeout."""
         for socket in self.sockets:
             socket.abort()
 
     def reachability_changed(self) -> None:
-        """The ends may have been cut off from each other: if they still are when the silence is
-        noticed, the connection breaks."""
+        """If the hosts are partitioned, break the connection unless that ends within
+        `SILENCE_NS`.
+        """
         if not self.joined:
             self.mission.call_at(self.mission.now() + SILENCE_NS, self._silent)
 
@@ -246,26 +269,31 @@ class SimulatedConnection:
 
 
 class SimulatedSocket(ReadWriteCloser):
-    """One end of a connection. `scope` is that of its handler, if it was accepted."""
+    """One end of a simulated TCP connection."""
 
     def __init__(self, connection: SimulatedConnection, side: int, remote: SocketAddress) -> None:
         self.connection = connection
         self.side = side
         self.scope = trio.CancelScope()
+        """The cancel scope in which the handler of an inbound connection runs."""
         self._remote = remote
         self._unread = bytearray()
         self._ended = False
-        """The other end has closed, behind all that it wrote."""
+        """Whether the peer's end-of-stream marker has arrived, after all of its data."""
         self._broken = False
         self._closed = False
-        self._under_way = 0
-        """Bytes written here and not yet acknowledged as read."""
+        self._in_flight = 0
+        """The number of bytes written to this socket that the peer has not yet acknowledged as
+        read.
+        """
         self._read = 0
-        """Bytes read and not yet acknowledged."""
+        """The number of bytes read from this socket but not yet acknowledged to the peer."""
         self._stalled: deque[bytes] = deque()
-        """Segments that the medium has not taken; b"" is the end of the stream."""
-        self._news = trio.Event()
-        self._room = trio.Event()
+        """Segments that wait for retransmission, in order; an empty one marks the end of the
+        stream.
+        """
+        self._readable = trio.Event()
+        self._writable = trio.Event()
 
     @property
     def peer(self) -> SimulatedSocket:
@@ -281,30 +309,39 @@ class SimulatedSocket(ReadWriteCloser):
     # --- ReadWriteCloser ------------------------------------------------------------------------
 
     async def write(self, data: bytes) -> None:
-        """Wait for room, then send. Raises ConnectionClosedError when the other end is closed;
-        what is written after our own close is dropped, as by the library's sockets."""
+        """Send data, blocking while the flow-control window is full.
+
+        Data written after this socket was closed is dropped silently, as with libp2p's sockets.
+
+        Raises:
+            ConnectionClosedError: If the peer has closed the connection or it has broken.
+        """
         for start in range(0, len(data), SEGMENT_BYTES):
             segment = data[start : start + SEGMENT_BYTES]
-            while self.open and not self._ended and self._under_way >= WINDOW_BYTES:
-                self._room = trio.Event()
-                await self._room.wait()
+            while self.open and not self._ended and self._in_flight >= WINDOW_BYTES:
+                self._writable = trio.Event()
+                await self._writable.wait()
             if self._closed:
                 return
             if self._broken or self._ended:
                 raise ConnectionClosedError("the connection is broken", transport="sim")
-            self._under_way += len(segment)
+            self._in_flight += len(segment)
             self._push(segment)
         await trio.lowlevel.checkpoint()
 
     async def read(self, n: int | None = None) -> bytes:
-        """Up to n bytes; b"" once the other end has closed and all is read."""
+        """Wait for data and return up to `n` bytes, or b"" at the end of the stream.
+
+        Raises:
+            ConnectionClosedError: If the connection has broken and no buffered data is left.
+        """
         while n != 0 and not self._unread:
             if self._ended or self._closed:
                 return b""
             if self._broken:
                 raise ConnectionClosedError("the connection is broken", transport="sim")
-            self._news = trio.Event()
-            await self._news.wait()
+            self._readable = trio.Event()
+            await self._readable.wait()
         count = len(self._unread) if n is None else n
         data = bytes(self._unread[:count])
         del self._unread[:count]
@@ -326,7 +363,10 @@ class SimulatedSocket(ReadWriteCloser):
     # --- events -----------------------------------------------------------------------------------
 
     def close_now(self) -> None:
-        """Close behind what was written, as a kernel also does for a process that was killed."""
+        """Close the socket without blocking. The peer still gets the data written so far.
+
+        A kernel does the same for the sockets of a killed process.
+        """
         if self._closed:
             return
         if self.open:
@@ -342,22 +382,23 @@ class SimulatedSocket(ReadWriteCloser):
         self._wake()
 
     def on_data(self, data: bytes) -> None:
-        """Bytes of the other end, or b"", its end."""
+        """Buffer a segment that has arrived from the peer; an empty one ends the stream."""
         if not self.open:
             return
         self._ended = self._ended or not data
         self._unread += data
-        self._news.set()
+        self._readable.set()
         if not data:
-            self._room.set()
+            self._writable.set()
 
     def on_acknowledged(self, count: int) -> None:
-        self._under_way -= count
-        self._room.set()
+        """Reopen the flow-control window by `count` bytes that the peer has read."""
+        self._in_flight -= count
+        self._writable.set()
 
     def _wake(self) -> None:
-        self._news.set()
-        self._room.set()
+        self._readable.set()
+        self._writable.set()
 
     # --- sending ----------------------------------------------------------------------------------
 
@@ -366,7 +407,7 @@ class SimulatedSocket(ReadWriteCloser):
             self._stall(data)
 
     def _transmit(self, data: bytes) -> bool:
-        """Give a segment to the medium. False when it did not take it, or lost it."""
+        """Try to transmit a segment. Return False if it was refused or lost and must be retried."""
         connection = self.connection
         now = connection.mission.now()
         transmitter = connection.link.transmitters[self.side]

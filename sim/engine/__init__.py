@@ -1,6 +1,7 @@
-"""The discrete-event simulator that carries real nodes; it needs no other package of `sim`.
+"""The discrete-event simulator that runs meshd's real node logic on modelled machines.
 
-Two types matter. `Simulator` (simulator.py) takes events from a queue, hands each to its node and
-executes the effects. `Host` (host.py) is the machine under one node: its disk, blobs and clock,
-and the events that wait. `sim.world` puts a whole mesh together from them.
+Start with two classes. `Simulator` (simulator.py) takes events from a queue, passes each one to its
+node and executes the effects that the node returns. `Host` (host.py) is the machine on which one
+node runs, with its disk, blob store, clock and pending events. `sim.world` assembles a whole mesh
+from them. This package does not depend on any other package of `sim`.
 """

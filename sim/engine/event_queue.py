@@ -1,8 +1,8 @@
-"""Queue: what is to happen, in order of (instant, sequence). Two kinds, one order, one trace.
+"""Priority queues of scheduled calls, ordered by time and then by insertion order.
 
-`CalendarQueue` is what worlds run on. `HeapQueue` is the plain one that it is held against: each
-push and pop there compares along a heap of everything to come, log2(n) cache misses, and at
-100,000 nodes takes twice as long.
+Simulations use `CalendarQueue`. `HeapQueue` is the simple reference implementation against which it
+is tested; both yield the same order and therefore the same trace. A push or pop on one large heap
+costs about log2(n) cache misses, which makes `HeapQueue` twice as slow with 100,000 nodes.
 """
 
 from __future__ import annotations
@@ -16,31 +16,40 @@ from protocols.types import Instant
 Callback: TypeAlias = Callable[..., None]
 
 ScheduledCall: TypeAlias = tuple[Instant, int, Callback, tuple[Any, ...]]
-"""(instant, sequence, action, its arguments). No two share a sequence: actions are not compared."""
+"""A queue entry: (time, sequence number, callback, arguments).
+
+Sequence numbers are unique, so sorting entries never compares the callbacks.
+"""
 
 BUCKET_BITS = 20
-"""A calendar's bucket is 2^20 ns, a millisecond: below the light time of a link in orbit, so what a
-node sends falls into a later bucket, a plain append; and with 100,000 nodes some hundreds of
-entries, sorted at once while they are in the cache. Widths from 2^18 to 2^22 differ by a tenth.
+"""Base-2 logarithm of the width of a calendar bucket: 2^20 ns, about a millisecond.
+
+That is shorter than the light time of a link in orbit, so the arrival of a frame falls into a later
+bucket and costs only an append. With 100,000 nodes a bucket holds a few hundred entries, which fit
+in the CPU cache while they are sorted. Widths from 2^18 to 2^22 ns perform within 10% of each
+other.
 """
 
 
 class EventQueue(Protocol):
-    """Gives back what was pushed by instant; what falls on one instant, in order of pushing."""
+    """A priority queue that yields scheduled calls by time, and first in, first out on ties."""
 
     def push(self, at: Instant, action: Callback, arguments: tuple[Any, ...]) -> None:
-        """Add an entry. It may fall on the instant of the entry last given out, not before it."""
+        """Schedule a call at `at`, which must not be earlier than the entry popped last."""
         ...
 
     def pop_until(self, until: Instant) -> Iterator[ScheduledCall]:
-        """Take out entry after entry up to an instant and at it, those pushed meanwhile too."""
+        """Remove and yield, in order, all entries due at or before `until`.
+
+        Entries that are pushed during the iteration are included.
+        """
         ...
 
     def __len__(self) -> int: ...
 
 
 class HeapQueue:
-    """A binary heap."""
+    """An event queue that keeps all entries in one binary heap."""
 
     __slots__ = ("_heap", "_sequence")
 
@@ -62,9 +71,10 @@ class HeapQueue:
 
 
 class CalendarQueue:
-    """Buckets of equal width, sorted when their time comes; late comers to that bucket in a heap.
+    """A calendar queue, which files entries in time buckets of equal width ("days").
 
-    Buckets that hold nothing are not kept, so a world with nothing to do for an hour skips it.
+    A bucket is sorted once, when it becomes the current one. Entries pushed into it after that go
+    to a small heap. Empty buckets are not stored, so an idle hour is skipped in one step.
     """
 
     __slots__ = ("_buckets", "_days", "_late", "_open", "_ready", "_sequence")
@@ -72,13 +82,13 @@ class CalendarQueue:
     def __init__(self) -> None:
         self._buckets: dict[int, list[ScheduledCall]] = {}
         self._days: list[int] = []
-        """A heap of the numbers of the buckets to come."""
+        """A min-heap of the numbers of the future buckets that have entries."""
         self._open = -1
-        """The number of the bucket whose entries are given out now."""
+        """The number of the current bucket, or -1 before the first pop."""
         self._ready: list[ScheduledCall] = []
-        """The open bucket, its first entry last."""
+        """The entries of the current bucket in reverse order, so that `pop` takes the earliest."""
         self._late: list[ScheduledCall] = []
-        """A heap of what was pushed into the open bucket after it was sorted."""
+        """A min-heap of the entries pushed into the current bucket after it was sorted."""
         self._sequence = 0
 
     def push(self, at: Instant, action: Callback, arguments: tuple[Any, ...]) -> None:

@@ -1,12 +1,14 @@
-"""The fast path: a packet goes from hop to hop without an event in any node.
+"""The fast path of the `paths` mode, which forwards packets without running node events.
 
-Each node's own router names the next hop, and the frames take their turn on the real links, so the
-packet arrives at the nanosecond at which it would otherwise. What is saved is the custody: the
-forwarder never learns of a packet that its neighbour accepts in time, and that answer is no event.
+Each node's own router still chooses the next hop, and frames still queue on the simulated links, so
+a packet arrives at the same nanosecond as it would otherwise. The saving is in custody transfer: if
+the neighbour acknowledges a packet in time, the sender's forwarder never sees the packet or the
+acknowledgement.
 
-Whatever is not plain goes to the forwarder: a packet that must wait, has been here before, or meets
-a full window or a fault. And before anything happens at a node that could concern the packets that
-it has sent, `settle` puts those that are not yet accepted into its forwarder's custody.
+Only plain hops, on which the forwarder would send the packet at once and unchanged, take the fast
+path. A packet goes to the real forwarder if it has to wait, has visited the node before, or meets a
+full send window or a fault. Before a node handles anything that could affect the packets it has
+sent, the node is "settled": `settle` moves its unacknowledged packets into the forwarder's custody.
 """
 
 from __future__ import annotations
@@ -34,36 +36,46 @@ from sim.engine.packet_node import PacketNode
 from sim.engine.simulator import Simulator
 
 REVIEW_NS = ACK_MARGIN_NS // 8
-"""Hops are reviewed so often, and those older than this are settled: each before its answer is late
-by half of ACK_MARGIN_NS, from which on lateness changes how long a forwarder waits."""
+"""Interval at which unacknowledged fast-path hops are checked and the older ones settled.
+
+A hop older than this interval is handed to its forwarder. That happens before the acknowledgement
+is late by half of `ACK_MARGIN_NS`, the point at which lateness starts to change the forwarder's
+retransmission timeout.
+"""
 
 _PACKET_TAG = b"\xa6packet"
+"""The msgpack encoding of the tag "packet", which starts at the second byte of a packet frame."""
+
 _encode = protocols.LINK.encode
 
 
 @dataclass(slots=True)
 class FastHop:
-    """A packet on its way to a neighbour, of which the sender's forwarder knows nothing."""
+    """A packet sent to a neighbour on the fast path, without the sender's forwarder knowing."""
 
     packet: Packet
     link: Link
     sent_at: Instant
     hop: NextHop
     answer: Transmission | None = None
-    """Of the neighbour's `Accepted`, once that has left."""
+    """The transmission of the neighbour's acknowledgement, or None until that has been sent."""
 
 
 @dataclass(slots=True)
 class FastHops:
-    """Those of one host since it was last settled, and the bytes of their payloads."""
+    """The fast-path hops that one host has sent since it was last settled."""
 
     host: Host
     by_key: dict[Key, FastHop]
     size_bytes: int = 0
+    """The total payload size of these hops."""
 
 
 class FastPath(LinkLayer):
-    """A link layer that passes plain packets on by itself. Nodes are `PacketNode`s."""
+    """A link layer that forwards packets itself where no special handling is needed.
+
+    All nodes must be `PacketNode`s, and heartbeats must be off.
+    """
 
     def __init__(self, simulator: Simulator, medium: Medium, heartbeat_ns: Duration) -> None:
         assert not heartbeat_ns, "a failure detector must see every frame"
@@ -72,10 +84,15 @@ class FastPath(LinkLayer):
         self._is_review_due = False
         self._echo = Echo()
 
-    # --- a packet's way -------------------------------------------------------------------------
+    # --- forwarding -----------------------------------------------------------------------------
 
     def offer(self, host: Host, offer: PayloadOffered) -> bool:
-        """Send a payload of a living node. False, with nothing done, unless the hop is plain."""
+        """Try to send a running node's new payload on the fast path.
+
+        Returns:
+            True if the payload was sent. False if the first hop needs the real forwarder; the
+                caller must then deliver the offer to the node.
+        """
         node = self._plain_node(host)
         now = self._simulator.now
         me = host.id
@@ -87,14 +104,17 @@ class FastPath(LinkLayer):
         )
         if not _is_plain(packet) or len(offer.payload) > PAYLOAD_BYTES_MAX:
             return False
-        way = self._way(host, node, packet)
-        if way is None or way[0].arrive > now + offer.lifetime_ns // 2:
+        route = self._next_hop_and_link(host, node, packet)
+        if route is None or route[0].arrive > now + offer.lifetime_ns // 2:
             return False
-        self._send_on(host, authentic(packet, host.authenticate), *way)
+        self._forward(host, authentic(packet, host.authenticate), *route)
         return True
 
     def _on_frame(self, host: Host, link: Link, frame: bytes, transmission: Transmission) -> None:
-        """A frame that a forwarder has sent, or that has waited: its packet may be plain too."""
+        """Receive an encoded frame, and move it to the fast path if it is an ordinary packet.
+
+        Packets arrive encoded if a real forwarder sent them or if they were queued on the link.
+        """
         if frame.startswith(_PACKET_TAG, 1):
             packet = protocols.LINK.decode(frame)
             if type(packet) is Packet and _is_plain(packet):
@@ -104,17 +124,23 @@ class FastPath(LinkLayer):
         super()._on_frame(host, link, frame, transmission)
         node = self._plain_node(host) if host.index in self._unsettled else None
         if node and node.forwarder.is_late(self._host_at(link, 1 - link.side(host.index)).id):
-            self.settle(host)  # from now on each of its answers counts
+            self.settle(host)  # the forwarder must time this slow neighbour's acknowledgements
 
-    def _on_packet(self, host: Host, link: Link, packet: Packet, came: Transmission) -> None:
+    def _on_packet(
+        self, host: Host, link: Link, packet: Packet, transmission: Transmission
+    ) -> None:
         sender = self._host_at(link, 1 - link.side(host.index))
         if link.id not in host.links or not self._take(host, sender, link, packet):
             self.settle(sender)
             self.settle(host)
-            super()._on_frame(host, link, _encode(packet), came)
+            super()._on_frame(host, link, _encode(packet), transmission)
 
     def _take(self, host: Host, sender: Host, link: Link, packet: Packet) -> bool:
-        """Accept a packet, and deliver it or send it on. False, with nothing done, unless plain."""
+        """Acknowledge an arriving packet, then deliver or forward it on the fast path.
+
+        Returns:
+            False, without having taken the packet, if the real forwarder must handle it.
+        """
         node = self._plain_node(host)
         now = self._simulator.now
         me = host.config.node
@@ -122,26 +148,31 @@ class FastPath(LinkLayer):
             return False
         if not node.forwarder.is_news(packet, now):
             return False
-        way = None
-        if packet.destination != me and (way := self._way(host, node, packet)) is None:
+        route = None
+        if (
+            packet.destination != me
+            and (route := self._next_hop_and_link(host, node, packet)) is None
+        ):
             return False
         node.forwarder.note_received(packet)
         self._accept(host, sender, link, (packet.id, len(packet.hops)))
         stamped = replace(packet, hops=(*packet.hops, Hop(me, now)))
-        if way is None:
+        if route is None:
             self._deliver(host, stamped)
         else:
-            self._send_on(host, stamped, *way)
+            self._forward(host, stamped, *route)
         return True
 
     def _plain_node(self, host: Host) -> PacketNode | None:
-        """The node of a host, unless it is down or a fault has changed its time or its honesty."""
+        """Return the host's node, or None if it is down, paused, slow, skewed or a black hole."""
         node = host.node
         is_plain = host.backlog is None and host.clock is None and not host.is_black_hole
         return node if is_plain and isinstance(node, PacketNode) else None
 
-    def _way(self, host: Host, node: PacketNode, packet: Packet) -> tuple[NextHop, Link] | None:
-        """The next hop and its link, if the packet would leave on it at once."""
+    def _next_hop_and_link(
+        self, host: Host, node: PacketNode, packet: Packet
+    ) -> tuple[NextHop, Link] | None:
+        """Return the packet's next hop and its link, or None unless it can be sent at once."""
         hop = node.forwarder.plain_hop(packet, self._simulator.now)
         ready = None if hop is None else node.neighbours.ready_link(hop.node)
         link = None if ready is None else host.links.get(ready)
@@ -150,11 +181,11 @@ class FastPath(LinkLayer):
         sent = self._unsettled.get(host.index)
         size = len(packet.payload)
         if sent and not node.forwarder.has_room(len(sent.by_key) + 1, sent.size_bytes + size):
-            self.settle(host)  # most of them are accepted by now
+            self.settle(host)  # frees the window: most of these hops are acknowledged by now
             sent = None
         return (hop, link) if sent or node.forwarder.has_room(1, size) else None
 
-    def _send_on(self, host: Host, packet: Packet, hop: NextHop, link: Link) -> None:
+    def _forward(self, host: Host, packet: Packet, hop: NextHop, link: Link) -> None:
         simulator = self._simulator
         side = link.side(host.index)
         frame = _encode(packet)
@@ -171,7 +202,10 @@ class FastPath(LinkLayer):
             simulator.queue.push(sent.arrive, self._on_packet, (other, link, packet, sent))
 
     def _accept(self, host: Host, sender: Host, link: Link, key: Key) -> None:
-        """The answer takes its time on the link. Only a forwarder that waits for it receives it."""
+        """Send the acknowledgement of a packet, which occupies the link like any other frame.
+
+        It is delivered as an event only if the sender's forwarder has the packet in custody.
+        """
         frame = _encode(Accepted(*key))
         sent = self._unsettled.get(sender.index)
         hop = sent.by_key.get(key) if sent else None
@@ -209,11 +243,13 @@ class FastPath(LinkLayer):
             self._simulator.call_after(REVIEW_NS, self._review)
 
     def _review(self) -> None:
-        """Forget hops that are accepted, and settle hosts that have waited for an answer."""
+        """Drop acknowledged hops, and settle hosts that have a hop older than `REVIEW_NS`."""
         now = self._simulator.now
         unsettled = self._unsettled
         for index, sent in list(unsettled.items()):
-            sent.by_key = {key: hop for key, hop in sent.by_key.items() if _is_open(hop, now)}
+            sent.by_key = {
+                key: hop for key, hop in sent.by_key.items() if _is_unacknowledged(hop, now)
+            }
             sent.size_bytes = sum(len(hop.packet.payload) for hop in sent.by_key.values())
             if not sent.by_key:
                 del unsettled[index]
@@ -224,7 +260,11 @@ class FastPath(LinkLayer):
             self._simulator.call_after(REVIEW_NS, self._review)
 
     def settle(self, host: Host) -> None:
-        """Give a node's forwarder the packets that it has sent and that are not yet accepted."""
+        """Move a host's unacknowledged fast-path packets into its forwarder's custody.
+
+        Acknowledgements that are already in flight are scheduled as ordinary frames. Afterwards the
+        node is in the state it would have reached without the fast path.
+        """
         sent = self._unsettled.pop(host.index, None)
         simulator = self._simulator
         node = host.node
@@ -232,7 +272,7 @@ class FastPath(LinkLayer):
             return
         assert isinstance(node, PacketNode), "a host is settled before its node ends"
         for key, hop in sent.by_key.items():
-            if not _is_open(hop, simulator.now):
+            if not _is_unacknowledged(hop, simulator.now):
                 continue
             node.adopt(hop.packet, hop.hop.node, hop.sent_at, hop.hop.hop_ns)
             if hop.answer is not None:
@@ -241,17 +281,25 @@ class FastPath(LinkLayer):
         simulator.schedule_wake(host, node.next_deadline())
 
     def settle_all(self) -> None:
-        """Before a fault, and before anything looks into the nodes."""
+        """Hand all unacknowledged fast-path packets to the forwarders of their senders.
+
+        Call this before injecting a fault or inspecting the state of the nodes.
+        """
         for sent in list(self._unsettled.values()):
             self.settle(sent.host)
 
 
 def _is_plain(packet: Packet) -> bool:
-    """Whether it is an application's, a ping or a pong, and asks nothing of nodes on its way."""
+    """Return whether a packet is of a kind that may take the fast path.
+
+    That is an application packet, ping or pong of interactive priority that needs no special
+    handling by relays, such as durable storage.
+    """
     is_ours = packet.port in (PING_PORT, PONG_PORT) or packet.port not in RESERVED_PORTS
-    has_wishes = packet.dead or packet.durable or packet.haul is not None
-    return is_ours and not has_wishes and packet.priority is Priority.INTERACTIVE
+    needs_forwarder = packet.dead or packet.durable or packet.haul is not None
+    return is_ours and not needs_forwarder and packet.priority is Priority.INTERACTIVE
 
 
-def _is_open(hop: FastHop, now: Instant) -> bool:
+def _is_unacknowledged(hop: FastHop, now: Instant) -> bool:
+    """Return whether the hop's acknowledgement has not yet reached the sender."""
     return hop.answer is None or hop.answer.arrive > now

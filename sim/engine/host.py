@@ -1,7 +1,7 @@
-"""`Host`: the machine under a simulated node. It outlives the node, with its disk and blobs.
+"""The simulated machine on which a node runs, and whose disk survives the node's crashes.
 
-Above it stand its parts: a clock that may be wrong, the events that wait for a node that stands
-still, the rows on disk with the commits on their way to them, and the blobs.
+Besides `Host`, this module defines the machine's parts: a clock that can be skewed, a backlog of
+events for a paused or slow node, a disk with pending commits, and an in-memory blob store.
 """
 
 from __future__ import annotations
@@ -21,26 +21,27 @@ from protocols.types import Cid, Duration, Instant, LinkId, NodeId
 from sim.engine.medium import Link
 
 MILLION = 1_000_000
+"""The denominator of clock drift, which is given in parts per million."""
 
 
 @dataclass(slots=True)
 class SkewedClock:
-    """A clock that is off by `offset_ns` at `since`, and drifts by `drift_ppm` from then on."""
+    """A faulty clock that is off by `offset_ns` at time `since` and then drifts by `drift_ppm`."""
 
     since: Instant
     offset_ns: Duration = 0
     drift_ppm: int = 0
     last_reading: Instant = 0
-    """It never shows an earlier time."""
+    """The latest time that the clock has shown. Later readings are never lower."""
 
     def read(self, now: Instant) -> Instant:
-        """The time that the node reads at a true instant."""
+        """Return the time that this clock shows at the true time `now`."""
         shown = now + self.offset_ns + (now - self.since) * self.drift_ppm // MILLION
         self.last_reading = max(self.last_reading, shown)
         return self.last_reading
 
     def true_time_of(self, shown: Instant) -> Instant:
-        """A true instant at which this clock shows no less: when to wake a node."""
+        """Return a true time at which this clock shows at least `shown`, to schedule a timer."""
         rate = MILLION + self.drift_ppm
         passed = shown - self.offset_ns - self.since
         return self.since + -(-passed * MILLION // rate)
@@ -48,45 +49,51 @@ class SkewedClock:
 
 @dataclass(slots=True)
 class EventBacklog:
-    """Events that wait for a node. `lag_ns`: how late it takes each; None while it stands still."""
+    """The queue of events that a paused or slow node has not handled yet."""
 
     lag_ns: Duration | None = None
+    """The delay with which a slow node handles each event, or None if the node is paused."""
     waiting: deque[Event] = field(default_factory=deque)
     longest: int = 0
+    """The greatest length that the queue has reached."""
 
     def add(self, event: Event) -> None:
         self.waiting.append(event)
         self.longest = max(self.longest, len(self.waiting))
 
     def timers_first(self) -> None:
-        """As in the daemon's loop, where a full inbox must not starve them."""
+        """Move timer events to the front, as the daemon does so that a full inbox cannot starve
+        them.
+        """
         woken = [event for event in self.waiting if isinstance(event, TimerFired)]
         others = [event for event in self.waiting if not isinstance(event, TimerFired)]
         self.waiting = deque([*woken, *others])
 
     def drop_frames_of(self, link: LinkId) -> None:
-        """Frames of a link that the node has closed are not delivered."""
+        """Discard the queued frames of a link that the node has closed."""
         kept = [e for e in self.waiting if not (isinstance(e, FrameReceived) and e.link == link)]
         self.waiting = deque(kept)
 
 
 Commit: TypeAlias = list[tuple[str, bytes | None]]
+"""The writes of one transaction as (key, value) pairs; a value of None deletes the row."""
 
 
 @dataclass(slots=True)
 class Disk:
-    """Rows, and the commits on their way to them. A commit is whole or not at all, as in SQLite."""
+    """A simulated key-value database whose commits are atomic, as in SQLite."""
 
     rows: dict[str, bytes] = field(default_factory=dict)
     unsynced: deque[Commit] = field(default_factory=deque)
+    """Commits that have been issued but are not durable yet, oldest first."""
     startup_backlog: EventBacklog | None = None
-    """Events that wait for the first commit after a start."""
+    """Events held back until the first commit after a start is durable, or None after that."""
     failing: bool = False
-    """The next commit fails, and the daemon stops."""
+    """Whether the next commit will fail with an I/O error, which stops the daemon."""
     backup: dict[str, bytes] = field(default_factory=dict)
 
     def back_up(self) -> None:
-        """A backup of the rows as they are now."""
+        """Save a copy of the current rows, which a rollback fault can restore."""
         self.backup = dict(self.rows)
 
     def apply(self, commit: Commit) -> None:
@@ -96,12 +103,16 @@ class Disk:
             else:
                 self.rows[key] = value
 
-    def crash(self, chance: int) -> tuple[int, int]:
-        """A power cut: of the commits under way the first so many are on disk, none in part.
+    def crash(self, random_value: int) -> tuple[int, int]:
+        """Simulate a power failure, in which only a prefix of the pending commits becomes durable.
 
-        Returns how many are, and how many are lost.
+        Args:
+            random_value: Selects the length of the prefix; with 0, all pending commits are lost.
+
+        Returns:
+            The number of pending commits that survived, and the number that were lost.
         """
-        survive = chance % (len(self.unsynced) + 1)
+        survive = random_value % (len(self.unsynced) + 1)
         lost = len(self.unsynced) - survive
         for _ in range(survive):
             self.apply(self.unsynced.popleft())
@@ -111,13 +122,14 @@ class Disk:
 
 
 PARTIALS_MAX = 256
+"""Maximum number of partially received blobs in one simulated store."""
 
 
 class MemoryBlobStore:
-    """`ports.BlobPort` in memory.
+    """An in-memory blob store that implements `ports.BlobPort` for simulated hosts.
 
-    What is released is gone at once, which is sterner than a daemon's store; with `keeps_released`
-    it stays, as in a daemon's store that has room.
+    By default a released blob is deleted at once, which is stricter than a daemon's store. With
+    `keeps_released` set, it stays cached, as it does in a daemon's store that has free space.
     """
 
     def __init__(self) -> None:
@@ -125,7 +137,7 @@ class MemoryBlobStore:
         self._blobs: dict[Cid, bytes] = {}
         self._partials: dict[Cid, PartialMemoryBlob] = {}
         self.full = False
-        """No piece is taken, as on a full disk."""
+        """Whether the store simulates a full disk, so that `write` refuses all new data."""
 
     def cids(self) -> tuple[Cid, ...]:
         return tuple(sorted(self._blobs))
@@ -151,7 +163,7 @@ class MemoryBlobStore:
         return cid
 
     def flush(self) -> None:
-        """Nothing waits: a simulated disk has a blob at once."""
+        """Do nothing, because blobs on a simulated disk are durable immediately."""
 
     def resume(self, cid: Cid) -> tuple[int | None, tuple[tuple[int, int], ...]]:
         part = self._partials.get(cid)
@@ -166,7 +178,12 @@ class MemoryBlobStore:
         return None if blob is None else blob[offset : offset + length]
 
     def write(self, cid: Cid, offset: int, data: bytes, size: int) -> str:
-        """Store a piece: "partial", "stored", or "bad-piece", "store-full", "hash-mismatch"."""
+        """Store one piece of a blob whose total length is `size`.
+
+        Returns:
+            "partial" if pieces are still missing, "stored" if the blob is complete and verified, or
+                one of the error codes "bad-piece", "store-full" and "hash-mismatch".
+        """
         if cid in self._blobs:
             return "stored"
         part = self._partials.get(cid)
@@ -192,13 +209,16 @@ class MemoryBlobStore:
             self._blobs.pop(cid, None)
 
     def crash(self) -> None:
-        """A power cut: each second piece of unfinished blobs is lost."""
+        """Simulate a power failure by discarding every second piece of each incomplete blob."""
         for part in self._partials.values():
             part.lose_pieces()
 
 
 class PartialMemoryBlob:
-    """A blob on its way. Pieces do not overlap, save repeated ones, which change nothing."""
+    """A blob of which only some pieces have been received.
+
+    Pieces must not overlap, except for exact duplicates, which are ignored.
+    """
 
     def __init__(self, size: int) -> None:
         self.size = size
@@ -208,6 +228,7 @@ class PartialMemoryBlob:
 
     @property
     def held(self) -> tuple[tuple[int, int], ...]:
+        """The (start, end) byte ranges received so far, in ascending order."""
         return tuple((low, low + self._pieces[low]) for low in sorted(self._pieces))
 
     def lose_pieces(self) -> None:
@@ -215,6 +236,7 @@ class PartialMemoryBlob:
             self.missing += self._pieces.pop(offset)
 
     def add(self, offset: int, data: bytes) -> bool:
+        """Store a piece. Return False if it is out of bounds, or empty in a non-empty blob."""
         if not 0 <= offset <= offset + len(data) <= self.size or (self.size and not data):
             return False
         if self._pieces.get(offset) == len(data):
@@ -226,12 +248,12 @@ class PartialMemoryBlob:
 
 
 IDLE_WAKES_MAX = 64
-"""A node that wants to be woken at the same instant this often is stuck in a loop."""
+"""Maximum number of timer events for one node at one instant; more indicate a livelock."""
 
 
 @dataclass(slots=True)
 class Host:
-    """`node` is None while it is down; `incarnation` counts its starts and ends."""
+    """A simulated machine that runs one node and keeps its disk and blobs across crashes."""
 
     index: int
     config: NodeConfig
@@ -239,36 +261,39 @@ class Host:
     authenticate: Authenticator
     speed: float = 1.0
     node: Node | None = None
+    """The running node, or None while it is down."""
     incarnation: int = 0
+    """A counter that increases at every start and crash, so that stale callbacks can be ignored."""
     disk: Disk = field(default_factory=Disk)
     blobs: MemoryBlobStore = field(default_factory=MemoryBlobStore)
     links: dict[LinkId, Link] = field(default_factory=dict)
-    """Links that are up at this end."""
+    """The links that are up at this host's end."""
     runs: dict[str, int] = field(default_factory=dict)
-    """Shards that run, with the number under which each may finish."""
+    """The running shards, each with a serial number that invalidates callbacks of earlier runs."""
     deadline: Instant | None = None
-    """When the node wants to wake, as of its last event."""
+    """The node's next timer deadline on its own clock, as of its last event, or None."""
     wake_at: Instant | None = None
-    """The earliest wake-up that is scheduled."""
+    """The true time of the earliest wake-up in the event queue, or None if there is none."""
     clock: SkewedClock | None = None
-    """The node's own clock, if that is wrong."""
+    """The host's skewed clock, or None if the node reads the true time."""
     backlog: EventBacklog | None = None
-    """Events that wait while the node stands still or is slow."""
+    """The events queued while the node is paused, slow or starting; otherwise None."""
     speed_factor: float = 1.0
-    """The share of `speed` that a fault leaves."""
+    """The factor by which a `slow` fault multiplies the host's computing speed."""
     is_black_hole: bool = False
-    """Accepts packets for others and drops them."""
+    """Whether the host acknowledges packets for other nodes and then silently drops them."""
     result_corruption: str = ""
-    """Mixed into the outputs of its shards; "" where they are right."""
+    """A salt hashed into shard outputs to make them wrong; empty if results are correct."""
     waived: set[str] = field(default_factory=set)
-    """Promises that a fault has made void here: "sequence", "jobs", "results",
-    "custody", "disk", "links".
+    """Guarantees that the invariants no longer check on this host because a fault broke them.
+
+    The possible entries are "sequence", "jobs", "results", "custody", "disk" and "links".
     """
     handled: int = 0
-    """Events that changed something, as `ResourceBounds` counts them."""
+    """The number of state-changing events, as counted by the `ResourceBounds` invariant."""
     woken_at: Instant = -1
     wakes: int = 0
-    """Times that the node was woken at `woken_at`."""
+    """The number of times that the node's timer has fired at the instant `woken_at`."""
 
     @property
     def name(self) -> str:
@@ -280,7 +305,7 @@ class Host:
 
     @property
     def rows(self) -> dict[str, bytes]:
-        """The rows on disk."""
+        """The durable rows of the host's database."""
         return self.disk.rows
 
     @property
@@ -292,7 +317,9 @@ class Host:
         return self.config.presence((self.address,))
 
     def crash(self) -> None:
-        """Lose all that is not durable."""
+        """Stop the node and discard its volatile state: links, running shards, events and
+        timers.
+        """
         self.node = None
         self.incarnation += 1
         self.links.clear()
@@ -302,6 +329,7 @@ class Host:
         self.wake_at = self.deadline = None
 
     def check_wake_loop(self, now: Instant) -> None:
+        """Count a timer event, and fail an assertion if the node keeps waking at one instant."""
         if self.woken_at != now:
             self.woken_at = now
             self.wakes = 0
@@ -310,7 +338,7 @@ class Host:
 
 
 def prelaunch_records(host: Host, now: Instant) -> list[Record]:
-    """What a node signs of itself before launch: its presence, and its load when idle."""
+    """Return the signed records that a node issues before launch: its presence and idle load."""
     bodies: tuple[Body, ...] = (host.presence, host.config.work.idle)
     return [
         sign(Statement(host.id, number, now, PRESENCE_TTL_NS, body), host.sign)

@@ -1,7 +1,8 @@
-"""Identities of simulated nodes: keys, signatures, and the operators that certify them.
+"""Keys, signatures and operator certificates for simulated nodes.
 
-All follow from the seed and a name. Signatures are real ones (Ed25519, about 100 us each) or
-modelled by a keyed hash (1 us), which anybody could forge and the simulator's nodes do not.
+Every key is derived from the run's seed and a name. Signatures are either real (Ed25519, about 100
+us each) or modelled by a keyed hash (about 1 us). Modelled signatures are trivial to forge, which
+is harmless because simulated nodes do not try.
 """
 
 from __future__ import annotations
@@ -25,42 +26,48 @@ from protocols.types import Instant, NodeId
 SignatureScheme: TypeAlias = Literal["modelled", "ed25519"]
 
 NO_EXPIRY: Instant = 1 << 61
+"""An expiry time so far in the future that no simulation reaches it."""
 
 
 def key_seed(seed: int, name: str) -> bytes:
-    """The 32 secret bytes of a node's Ed25519 key."""
+    """Derive the 32-byte Ed25519 private key of the named node from the run's seed."""
     return hashlib.blake2b(f"{seed}/{name}".encode(), digest_size=32).digest()
 
 
 def node_id(seed: int, name: str) -> NodeId:
-    """The peer id of that key under every driver, as dial roles and ties depend on it."""
+    """Return the libp2p peer id of the named node.
+
+    The id is the same under every driver, because it decides which end of a link dials and how ties
+    are broken.
+    """
     key = Ed25519PrivateKey.from_private_bytes(key_seed(seed, name))
     return node_id_of(key.public_key().public_bytes_raw())
 
 
 def signer_of(scheme: SignatureScheme, seed: int, name: str, node: NodeId) -> Signer:
-    """Signs as the node of this name."""
+    """Return a function that signs messages as the named node."""
     if scheme == "modelled":
         return modelled_signer(node)
     return Identity.from_seed(key_seed(seed, name)).sign
 
 
 def authenticator_of(scheme: SignatureScheme, seed: int, name: str, node: NodeId) -> Authenticator:
-    """Authenticates the packets of the node of this name."""
+    """Return a function that computes the MACs of the named node's packets."""
     if scheme == "modelled":
         return modelled_authenticator(node)
     return PairwiseMac(Identity.from_seed(key_seed(seed, name))).authenticate
 
 
 def verifier_of(scheme: SignatureScheme) -> Verifier:
-    """Verifies what `signer_of` signs; one serves all nodes."""
+    """Return a function that verifies signatures of this scheme; all nodes can share it."""
     return modelled_verifier() if scheme == "modelled" else SignatureCache().verify
 
 
 class CertificateAuthorities:
-    """Operators that trust each other and certify the nodes in turn. Without any: an open mesh.
+    """Simulated operators that trust each other and certify the nodes in round-robin order.
 
-    The operator number 2 flies the satellites `sat-2-*`, whichever others are in the sky.
+    Operator number N owns the satellites named `sat-N-*`, regardless of which satellites the
+    constellation has. With no operators, the mesh is open to any node.
     """
 
     def __init__(self, seed: int, scheme: SignatureScheme, count: int) -> None:
@@ -69,6 +76,7 @@ class CertificateAuthorities:
         self.ids = tuple(node_id(seed, f"operator-{number}") for number in range(count))
 
     def trust_policy(self, index: int, node: NodeId, site: str) -> TrustPolicy:
+        """Return the trust policy of the host at `index`, including its node's certificate."""
         if not self.ids:
             return TrustPolicy()
         operators = tuple(
@@ -80,7 +88,7 @@ class CertificateAuthorities:
     def certify(
         self, index: int, node: NodeId, site: str, ends: Instant = NO_EXPIRY
     ) -> SignedCertificate:
-        """A certificate by the operator whose turn this index is."""
+        """Issue a node's certificate, signed by operator number `index % count`."""
         number = index % len(self.ids)
         operator = self.ids[number]
         plain = Certificate(node, operator, (ELEMENTS,), site, 0, ends, index + 1)
@@ -88,6 +96,8 @@ class CertificateAuthorities:
 
 
 def modelled_signer(author: NodeId) -> Signer:
+    """Return a fast, insecure signer that hashes each message with the author's id as key."""
+
     def sign(message: bytes) -> bytes:
         return _keyed_hash(author, message)
 
@@ -95,6 +105,8 @@ def modelled_signer(author: NodeId) -> Signer:
 
 
 def modelled_verifier() -> Verifier:
+    """Return a function that verifies the signatures made by `modelled_signer`."""
+
     def is_genuine(author: NodeId, message: bytes, signature: bytes) -> bool:
         return _keyed_hash(author, message) == signature
 
@@ -102,6 +114,8 @@ def modelled_verifier() -> Verifier:
 
 
 def modelled_authenticator(me: NodeId) -> Authenticator:
+    """Return a fast, insecure MAC function that hashes a message with both nodes' ids."""
+
     def authenticate(node: NodeId, message: bytes) -> bytes:
         pair = f"{min(me, node)}{max(me, node)}".encode()
         return hashlib.blake2b(pair + message, digest_size=MAC_BYTES).digest()

@@ -1,11 +1,13 @@
-"""The link layer: connections between hosts, from the handshake to the last frame.
+"""The simulated link layer, which opens and closes connections and carries their frames.
 
-`LinkLayer` executes OpenLink, SendFrame and CloseLink, and notifies both ends when a link is up or
-down. With a `heartbeat_ns` nodes notice silent links themselves. A thousand nodes that ask each
-other once a second are most of a simulation's events, and learn nothing until something is wrong:
-so in large worlds they do not ask, and this file computes what would have come of it
-(meshd/forwarding/failure_detector.py): the same conclusion, after the same time, and as often by
-mere loss.
+`LinkLayer` executes the effects `OpenLink`, `SendFrame` and `CloseLink`, and notifies both ends
+when a link goes up or down.
+
+If `heartbeat_ns` is not 0, nodes send heartbeats and detect silent links themselves. With a
+thousand nodes, heartbeats would make up most of a simulation's events while revealing nothing until
+a link fails. Large simulations therefore turn them off, and this module models the failure detector
+(meshd/forwarding/failure_detector.py) instead. The model reaches the same verdict after the same
+delay, and has the same rate of false positives under frame loss.
 """
 
 from __future__ import annotations
@@ -28,34 +30,47 @@ from sim.engine.random_streams import random_fraction
 from sim.engine.simulator import Simulator
 
 DIAL_TIMEOUT_NS = 10 * SECOND
-"""As in meshd/adapters: within the 15 s that a node waits for an answer."""
+"""Time after which an unanswered dial fails, the same as in meshd/adapters.
+
+It is shorter than the 15 s for which a node waits for the result of a dial.
+"""
 
 HANDSHAKE_LIGHT_TIMES = 15
-"""Light times until the dialled end has a link; the dialler has it one later. Of the 16, two are
-TCP, ten Noise and yamux with what agrees on them, four the stream and its protocol: what libp2p
-takes under the full driver (tests/parity)."""
+"""Duration of a connection handshake at the listener, in one-way light times.
+
+The dialler's end is up one light time later. Of these 16 light times, TCP takes two, Noise and
+yamux with their negotiation take ten, and opening the stream and negotiating its protocol take
+four. This matches libp2p under the full driver (see tests/parity).
+"""
 
 SILENCE_NS = 5 * SECOND
-"""How long a connection takes to break where nothing passes; nodes that listen notice earlier."""
+"""Time after which a connection breaks if no data gets through.
 
-FORESEEN_NS = 24 * HOUR
-"""False silences later than this are left out."""
+A node's failure detector usually notices the silence earlier.
+"""
+
+FALSE_SILENCE_HORIZON_NS = 24 * HOUR
+"""Modelled false positives of the failure detector are not scheduled further ahead than this."""
 
 
 class LinkLayer:
-    """Executes OpenLink, SendFrame and CloseLink, and notifies both ends of a link."""
+    """Executes the nodes' link effects, and notifies both ends when a link goes up or down."""
 
     def __init__(self, simulator: Simulator, medium: Medium, heartbeat_ns: Duration) -> None:
         self._simulator = simulator
         self._medium = medium
         self._heartbeat_ns = heartbeat_ns
         self.all_links: list[Link] = []
-        """All links that were ever up, in the order of their handshakes."""
+        """Every link that has ever been up, in the order in which the handshakes completed."""
 
     # --- opening --------------------------------------------------------------------------------
 
     def open(self, host: Host, effect: OpenLink) -> None:
-        """The dialled end is up after HANDSHAKE_LIGHT_TIMES, the dialler's one light time later."""
+        """Start dialling a node, and schedule either the link's establishment or a timeout.
+
+        The listener's end is up after `HANDSHAKE_LIGHT_TIMES`, and the dialler's end one light time
+        later.
+        """
         simulator = self._simulator
         other = simulator.host_of(effect.node)
         now = simulator.now
@@ -72,12 +87,12 @@ class LinkLayer:
         simulator.schedule(accepted, self._on_dial_accepted, (dial,))
 
     def _on_dial_accepted(self, dial: DialAttempt) -> None:
-        """The other end takes the link; its last message is under way to the dialler."""
+        """Bring up the listener's end of a link, and send the last handshake message."""
         simulator = self._simulator
         host = dial.host
         other = dial.other
         channel = dial.channel
-        if host.incarnation != dial.life:
+        if host.incarnation != dial.incarnation:
             return
         if other.node is None or not self._passes(dial):
             self._fail(host, dial.effect, max(dial.timeout, simulator.now))
@@ -98,7 +113,7 @@ class LinkLayer:
         simulator = self._simulator
         host = dial.host
         other = dial.other
-        if host.incarnation != dial.life:
+        if host.incarnation != dial.incarnation:
             self._down_at(
                 other, link, "peer-closed", simulator.now + link.channel.light_time(simulator.now)
             )
@@ -121,9 +136,13 @@ class LinkLayer:
     # --- frames ---------------------------------------------------------------------------------
 
     def send(self, host: Host, effect: SendFrame) -> None:
+        """Transmit a frame, or queue it by priority if the link is busy.
+
+        Control frames bypass the priority queue. Frames for a closed link are dropped.
+        """
         link = host.links.get(effect.link)
         if link is None:
-            return  # closed meanwhile
+            return  # the link has been closed in the meantime
         transmitter = link.transmitters[link.side(host.index)]
         if effect.priority and (transmitter.waiting or transmitter.free_at > self._simulator.now):
             self._enqueue(host, link, transmitter, effect)
@@ -147,7 +166,9 @@ class LinkLayer:
             self.close(host, CloseLink(link.id, transmission))
 
     def _enqueue(self, host: Host, link: Link, transmitter: Transmitter, effect: SendFrame) -> None:
-        """Let a frame wait until the transmitter is free: a more urgent one may come meanwhile."""
+        """Queue a frame until the transmitter is free, so that more urgent frames can
+        overtake it.
+        """
         if transmitter.waiting is None:
             transmitter.waiting = []
         if not transmitter.waiting:
@@ -161,16 +182,16 @@ class LinkLayer:
         transmitter.frames += 1
         transmitter.waiting_bytes += len(effect.frame)
 
-    def _on_transmitter_free(self, host: Host, life: int, link: Link) -> None:
-        """The first frame that waits leaves, if the transmitter is free as expected."""
+    def _on_transmitter_free(self, host: Host, incarnation: int, link: Link) -> None:
+        """Transmit the most urgent queued frame, unless the transmitter has become busy again."""
         transmitter = link.transmitters[link.side(host.index)]
-        if host.incarnation != life or link.id not in host.links or not transmitter.waiting:
+        if host.incarnation != incarnation or link.id not in host.links or not transmitter.waiting:
             return
         if transmitter.free_at <= self._simulator.now:
             self._dequeue(host, link, transmitter.waiting, transmitter)
         if transmitter.waiting:
             self._simulator.schedule(
-                transmitter.free_at, self._on_transmitter_free, (host, life, link)
+                transmitter.free_at, self._on_transmitter_free, (host, incarnation, link)
             )
 
     def _dequeue(
@@ -203,7 +224,7 @@ class LinkLayer:
 
     def _on_frame(self, host: Host, link: Link, frame: bytes, transmission: Transmission) -> None:
         if link.id not in host.links:
-            return  # closed at this end, or the node has died
+            return  # this end has closed the link, or the node has crashed
         simulator = self._simulator
         if simulator.checker:
             simulator.checker.on_frame_arrived(link.channel, transmission)
@@ -216,7 +237,7 @@ class LinkLayer:
         simulator.deliver(host, FrameReceived(link.id, frame))
 
     def _swallow(self, packet: PacketId) -> None:
-        """A black hole drops a packet that it accepts."""
+        """Record that a black-hole node has acknowledged a packet and dropped it."""
         simulator = self._simulator
         simulator.sometimes("a black hole swallowed a packet")
         simulator.recorder.swallowed.add(packet)
@@ -226,8 +247,10 @@ class LinkLayer:
     def _on_corrupt_frame(
         self, host: Host, link: Link, frame: bytes, transmission: Transmission
     ) -> None:
-        """Noise would detect the change and end the link. Bytes that are no message reach the node
-        first, which must cope with them.
+        """Close a link on which a corrupted frame has arrived, as Noise would.
+
+        If the frame no longer decodes, it is first delivered to the node, to test that the node
+        copes with malformed input.
         """
         if link.id not in host.links:
             return
@@ -241,25 +264,33 @@ class LinkLayer:
     # --- closing --------------------------------------------------------------------------------
 
     def close(self, host: Host, effect: CloseLink) -> None:
-        """This end is down at once; the other hears behind the last frame, or notices silence."""
+        """Close this end of a link immediately.
+
+        The other end is notified after the last frame has arrived. If it is unreachable, it times
+        out instead.
+        """
         if host.backlog is not None:
             host.backlog.drop_frames_of(effect.link)
         link = host.links.pop(effect.link, None)
         if link is None:
             return
         transmitter = link.transmitters[link.side(host.index)]
-        while transmitter.waiting:  # frames sent before may still leave
+        while transmitter.waiting:  # flush the frames that were queued before the close
             self._dequeue(host, link, transmitter.waiting, transmitter)
         self._simulator.post(host, LinkDown(link.id, effect.code))
         self._close_other_end(host, link)
 
     def host_died(self, host: Host) -> None:
-        """A node has died: the other ends notice by its kernel, or by silence."""
+        """Close the remote ends of a crashed host's links.
+
+        A reachable peer sees the connection closed by the host's kernel; an unreachable one times
+        out.
+        """
         for link in host.links.values():
             self._close_other_end(host, link)
 
     def reachability_changed(self) -> None:
-        """The medium was cut somewhere: links across the cut end when their silence is noticed."""
+        """Schedule a timeout for every link that crosses a partition. Call this after a new cut."""
         simulator = self._simulator
         for host in simulator.hosts.values():
             for link in host.links.values():
@@ -268,8 +299,9 @@ class LinkLayer:
                     simulator.schedule(at, self._on_silence, (host, host.incarnation, link))
 
     def _silence_noticed_at(self, host: Host, link: Link) -> Instant:
-        """When an end gives up a link over which nothing passes from now on. A node that sends
-        heartbeats may notice earlier.
+        """Return when a host will time out a link that carries nothing from now on.
+
+        A node that sends real heartbeats may close the link earlier.
         """
         now = self._simulator.now
         if self._heartbeat_ns:
@@ -277,7 +309,11 @@ class LinkLayer:
         return max(now, silence_detected_at(link, link.side(host.index), now))
 
     def host_paused(self, host: Host) -> None:
-        """A node stands still: its neighbours notice, unless it goes on before."""
+        """Schedule the neighbours of a paused node to time out their links, unless it resumes
+        first.
+
+        This does nothing if the nodes send real heartbeats.
+        """
         if self._heartbeat_ns:
             return
         for link in host.links.values():
@@ -288,15 +324,17 @@ class LinkLayer:
             )
 
     def _on_pause_noticed(
-        self, host: Host, life: int, link: Link, backlog: EventBacklog | None
+        self, host: Host, incarnation: int, link: Link, backlog: EventBacklog | None
     ) -> None:
         paused = self._host_at(link, 1 - link.side(host.index)).backlog is backlog
-        if paused and host.incarnation == life and link.id in host.links:
+        if paused and host.incarnation == incarnation and link.id in host.links:
             self._close_other_end(host, link)
-            self._on_link_down(host, life, link, "silent")
+            self._on_link_down(host, incarnation, link, "silent")
 
     def _schedule_false_silence(self, host: Host, link: Link) -> None:
-        """Where frames are lost, all answers to one silence may be, however rarely."""
+        """Schedule the time at which a healthy but lossy link is wrongly declared silent,
+        if ever.
+        """
         loss = self._medium.dropped_share
         after = false_silence_after(self._simulator.seed, link, loss)
         if after is not None:
@@ -304,14 +342,14 @@ class LinkLayer:
                 self._simulator.now + after, self._on_false_silence, (host, host.incarnation, link)
             )
 
-    def _on_false_silence(self, host: Host, life: int, link: Link) -> None:
-        if host.incarnation == life and link.id in host.links:
+    def _on_false_silence(self, host: Host, incarnation: int, link: Link) -> None:
+        if host.incarnation == incarnation and link.id in host.links:
             self._close_other_end(host, link)
-            self._on_link_down(host, life, link, "silent")
+            self._on_link_down(host, incarnation, link, "silent")
 
-    def _on_silence(self, host: Host, life: int, link: Link) -> None:
-        if host.incarnation == life and not self._medium.is_connected(*link.ends):
-            self._on_link_down(host, life, link, "silent")
+    def _on_silence(self, host: Host, incarnation: int, link: Link) -> None:
+        if host.incarnation == incarnation and not self._medium.is_connected(*link.ends):
+            self._on_link_down(host, incarnation, link, "silent")
 
     def _close_other_end(self, host: Host, link: Link) -> None:
         now = self._simulator.now
@@ -327,8 +365,8 @@ class LinkLayer:
     def _down_at(self, host: Host, link: Link, code: str, at: Instant) -> None:
         self._simulator.schedule(at, self._on_link_down, (host, host.incarnation, link, code))
 
-    def _on_link_down(self, host: Host, life: int, link: Link, code: str) -> None:
-        if host.incarnation == life and host.links.pop(link.id, None) is not None:
+    def _on_link_down(self, host: Host, incarnation: int, link: Link, code: str) -> None:
+        if host.incarnation == incarnation and host.links.pop(link.id, None) is not None:
             self._simulator.deliver(host, LinkDown(link.id, code))
 
     def _host_at(self, link: Link, side: int) -> Host:
@@ -337,10 +375,10 @@ class LinkLayer:
 
 @dataclass(frozen=True, slots=True)
 class DialAttempt:
-    """One attempt at a link, by this life of a host."""
+    """A connection attempt in progress, valid only for the incarnation of the host that dialled."""
 
     host: Host
-    life: int
+    incarnation: int
     other: Host
     channel: LinkChannel
     effect: OpenLink
@@ -348,33 +386,39 @@ class DialAttempt:
 
 
 def silence_detected_at(link: Link, side: int, now: Instant) -> Instant:
-    """When the end on this side closes a link over which nothing has been sent to it since `now`.
+    """Return when the failure detector at `side` would close a link that goes silent at `now`.
 
-    Where nothing else is sent, it gets one answer in each heartbeat and round trip.
+    The model assumes that an idle link carries one heartbeat reply per heartbeat interval plus
+    round trip, and counts the timeout from the last reply or frame received.
     """
     light = link.channel.light_time(now)
     last = link.transmitters[1 - side].last_arrival
-    patience = 2 * (HEARTBEAT_NS + light)
+    timeout_ns = 2 * (HEARTBEAT_NS + light)
     since = max(0, now + light - last)
-    return last + since - since % (HEARTBEAT_NS + 2 * light) + patience
+    return last + since - since % (HEARTBEAT_NS + 2 * light) + timeout_ns
 
 
 def false_silence_after(seed: int, link: Link, loss: float) -> Duration | None:
-    """How long until all heartbeats of one silence are lost, at either end; None for never.
+    """Sample the time until frame loss alone makes the failure detector close a healthy link.
 
-    A heartbeat fails if it or its answer is lost. The dialler sends one in every period, the other
-    end only where those were not heard, so the dialler's count.
+    That happens when all heartbeats of one silent period fail. A heartbeat fails if it or its reply
+    is lost, each with probability `loss`. Only the dialler's heartbeats are modelled: the dialler
+    sends one in every period, and the other end only when those do not arrive.
+
+    Returns:
+        The delay, or None if the probability is negligible or the delay exceeds
+            `FALSE_SILENCE_HORIZON_NS`.
     """
     failing = 1 - (1 - loss) ** 2
-    chance = random_fraction(seed, "silence", link.id)
+    sample = random_fraction(seed, "silence", link.id)
     if failing == 0.0 or log(failing) * HEARTBEATS < -40:
         return None
-    beats = log(1 - chance) / log1p(-(failing**HEARTBEATS)) if failing < 1 else 1.0
-    return round(beats * HEARTBEAT_NS) if beats * HEARTBEAT_NS < FORESEEN_NS else None
+    beats = log(1 - sample) / log1p(-(failing**HEARTBEATS)) if failing < 1 else 1.0
+    return round(beats * HEARTBEAT_NS) if beats * HEARTBEAT_NS < FALSE_SILENCE_HORIZON_NS else None
 
 
 def transit_packet(host: Host, frame: bytes) -> Packet | None:
-    """The packet of a frame that a black hole drops: any that is for another."""
+    """Return the packet in a frame if it is addressed to another node, and otherwise None."""
     try:
         message = protocols.LINK.decode(frame)
     except ProtocolError:
@@ -385,4 +429,5 @@ def transit_packet(host: Host, frame: bytes) -> Packet | None:
 
 
 def acceptance_of(packet: Packet) -> bytes:
+    """Return the encoded frame that acknowledges a packet."""
     return protocols.LINK.encode(Accepted(packet.id, len(packet.hops)))

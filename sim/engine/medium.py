@@ -1,8 +1,9 @@
-"""The transmission medium under all three drivers: when a frame arrives, if it does.
+"""The model of the physical medium, which decides whether and when each frame arrives.
 
-`Medium` knows the channel between two ends at an instant, by the contact plan or a cable, and sends
-frames over it one behind the other. `Partitions` block pairs of ends; an `Impairment` makes the
-links of an end lose, repeat, delay or corrupt frames, as netem does.
+All three drivers use it. An "end" is the index of a host. `Medium` finds the channel between two
+ends at a given time, from the contact plan or a cable, and serialises frames onto it in order.
+`Partitions` blocks traffic between ends. An `Impairment` makes the links of one end lose,
+duplicate, delay or corrupt frames, like Linux's netem.
 """
 
 from __future__ import annotations
@@ -19,25 +20,36 @@ from protocols.types import MILLISECOND, SECOND, Duration, Instant, LinkId
 from sim.engine.random_streams import random_bits, random_fraction
 
 OUTBOX_BYTES_MAX = 8_388_608
-"""The most that waits to leave in one direction of a link, as in meshd/adapters."""
+"""Capacity of the send queue in each direction of a link, the same as in meshd/adapters."""
 
 CABLE_RATE_BPS = 10e9
+"""Data rate of a simulated cable, in bits per second."""
 
 RATE_SHARE_MIN = 1e-6
-"""The least that an impairment leaves of a link's rate: slow, not still."""
+"""Smallest fraction of its data rate that an impaired link keeps, so that it never stalls."""
 
 BURST_NS = SECOND
+"""Duration of a loss burst, during which all frames are dropped."""
+
 LATE_NS = 50 * MILLISECOND
-"""The most by which a frame falls behind when it is reordered."""
+"""Maximum extra delay of a reordered frame, or of the second copy of a duplicated frame."""
 
 KEPT_MAX = 8
-"""Frames kept of each direction of a link, to be replayed."""
+"""Number of recent frames kept in each direction of a link for the replay fault."""
 
-_CHANCE_MIN = 2.0**-53
+_SAMPLE_MIN = 2.0**-53
+"""Lower bound applied to a uniform random sample, so that its logarithm is finite."""
 
 
 class Medium:
-    """Knows the channel between two ends at an instant, and when a frame arrives."""
+    """The simulated physical network, which provides channels between hosts and times frames.
+
+    Args:
+        seed: Determines which frames are lost.
+        plan: The contact plan, or None if hosts are connected by cables only.
+        loss: The probability that a transmission of a frame is lost.
+        resends: Whether links retransmit lost frames, so that each loss costs a round trip.
+    """
 
     def __init__(
         self, seed: int, plan: ContactPlan | None, loss: float, *, resends: bool = False
@@ -46,37 +58,39 @@ class Medium:
         self._plan = plan
         self._loss = loss
         self._resends = resends
-        """Whether a link sends a lost frame again by itself, so that a loss is a delay."""
+        """Whether links retransmit lost frames themselves, which turns a loss into a delay."""
         self.dropped_share = 0.0 if resends else loss
-        """Of frames: those that never arrive."""
+        """The fraction of frames that random loss drops for good; 0 if links retransmit."""
         self._sites: dict[int, int] = {}
         self._cables: dict[tuple[int, int], LinkChannel] = {}
         self.partitions = Partitions()
         self.impairments: dict[int, Impairment] = {}
-        """By the end whose links they affect."""
+        """The active link impairments, by the index of the host whose links they affect."""
         self.bytes_carried = 0
-        """On all links, in both directions, lost frames included."""
+        """Total bytes transmitted on all links in both directions, including lost frames."""
 
     def set_site(self, end: int, site: int) -> None:
-        """Place an end at a site of the plan."""
+        """Place a host at a site (satellite or ground station) of the contact plan."""
         self._sites[end] = site
 
     def add_cable(self, a: int, b: int, delay_ns: Duration) -> None:
-        """Join two ends by a cable, which is used while the plan has no contact between them."""
+        """Connect two hosts by a cable, which is used whenever they have no planned contact."""
         self._cables[min(a, b), max(a, b)] = LinkChannel(lambda at: delay_ns, CABLE_RATE_BPS)
 
     def is_connected(self, a: int, b: int) -> bool:
-        """Whether no partition blocks two ends in either direction."""
+        """Return whether partitions allow traffic in both directions between two hosts."""
         return not self.partitions.any or self.partitions.is_connected(a, b)
 
     def impairment_on(self, link: Link, side: int) -> Impairment | None:
-        """The impairment of one direction of a link: its sender's, or else its receiver's."""
+        """Return the impairment of frames sent from `side`: the sender's, else the receiver's."""
         if not self.impairments:
             return None
         return self.impairments.get(link.ends[side]) or self.impairments.get(link.ends[1 - side])
 
     def channel_between(self, a: int, b: int, at: Instant) -> LinkChannel | None:
-        """The channel that a new link between two ends would use at an instant."""
+        """Return the channel that a new link between two hosts would use, or None if
+        there is none.
+        """
         if not self.is_connected(a, b):
             return None
         plan = self._plan
@@ -91,7 +105,11 @@ class Medium:
         return self._cables.get((min(a, b), max(a, b)))
 
     def transmit(self, link: Link, side: int, size: int, now: Instant) -> Transmission | DropReason:
-        """Send a frame from one side of a link, behind those sent before."""
+        """Transmit a frame of `size` bytes from one side of a link, after all earlier frames.
+
+        Returns:
+            The frame's departure and arrival times, or the reason why it will not arrive.
+        """
         transmitter = link.transmitters[side]
         channel = link.channel
         transmitter.frames += 1
@@ -120,19 +138,24 @@ class Medium:
         losses = self._losses(link.id, side, transmitter.frames) if self._loss else 0
         if losses and not self._resends:
             return "lost"
-        # Light time falls by at most 5e-5 s/s, but is rounded: a frame never passes another.
+        # Light time shrinks by at most 5e-5 s/s, but rounding could still reorder two frames.
+        # Clamping the arrival to the previous one prevents that.
         arrive = transmitter.free_at + (1 + 2 * losses) * channel.light_time(depart)
-        # Those that have waited for a lost one are handed over one by one.
+        # Frames held up behind a retransmission are delivered 1 ns apart.
         earliest = transmitter.last_arrival + bool(self._loss and self._resends)
         transmitter.last_arrival = arrive = max(arrive, earliest)
         return Transmission(depart, arrive)
 
     def _losses(self, link: LinkId, side: int, frame: int) -> int:
-        """How often in a row a frame is lost. One draw: below loss^n it is lost n times."""
-        chance = random_fraction(self._seed, "loss", link, side, frame)
-        if chance >= self._loss:
+        """Return how many consecutive transmissions of a frame are lost.
+
+        A single random sample decides: the frame is lost at least n times if the sample is below
+        `loss ** n`. Without retransmission the result is at most 1.
+        """
+        sample = random_fraction(self._seed, "loss", link, side, frame)
+        if sample >= self._loss:
             return 0
-        return max(1, int(log(max(chance, _CHANCE_MIN), self._loss))) if self._resends else 1
+        return max(1, int(log(max(sample, _SAMPLE_MIN), self._loss))) if self._resends else 1
 
 
 def _light_time(plan: ContactPlan, a: int, b: int) -> LightTime:
@@ -147,25 +170,27 @@ def _light_time(plan: ContactPlan, a: int, b: int) -> LightTime:
 
 
 LightTime: TypeAlias = Callable[[Instant], Duration]
+"""A function that returns a channel's one-way propagation delay for a given departure time."""
 
 
 @dataclass(frozen=True, slots=True)
 class LinkChannel:
-    """A planned contact, until `finish`, or a cable, without end.
-
-    `light_time` is that of one direction, by the instant of departure.
-    """
+    """The physical channel under a link: either a planned contact or a cable."""
 
     light_time: LightTime
+    """Returns the one-way propagation delay for a given departure time."""
     rate_bps: float
     finish: Instant | None = None
+    """The time at which the contact ends, or None for a cable."""
 
     def open_at(self, at: Instant) -> bool:
         return self.finish is None or at < self.finish
 
 
 class QueuedFrame(NamedTuple):
-    """A frame that waits for the transmitter, in the order of leaving."""
+    """A frame that waits for a busy transmitter. Frames sort by priority, then by
+    queueing order.
+    """
 
     priority: int
     number: int
@@ -175,43 +200,52 @@ class QueuedFrame(NamedTuple):
 
 @dataclass(slots=True)
 class Transmitter:
-    """One direction of a link, seen from the end that sends on it."""
+    """The sender's state for one direction of a link."""
 
     free_at: Instant = 0
-    """When all frames that were taken will have left."""
+    """The time at which the last bit of all frames accepted so far will have been sent."""
     last_arrival: Instant = 0
     frames: int = 0
     taken_bytes: int = 0
-    """Of frames that were taken to be sent, lost or not; the last of them may still wait."""
+    """Total bytes accepted for transmission, including lost frames and those not yet sent."""
     waiting: list[QueuedFrame] | None = None
-    """A heap of frames that are not CONTROL and came while the transmitter was busy. More urgent
-    ones overtake them; frames that were taken leave in order."""
+    """A priority heap of the non-control frames that were sent while the transmitter was busy.
+
+    More urgent frames can overtake the frames in this heap. Once the transmitter has accepted a
+    frame, it is sent in order. None until the first frame is queued.
+    """
     waiting_bytes: int = 0
 
 
 @dataclass(slots=True)
 class Link:
-    """One connection. `ends` are indices of hosts; the first has dialled."""
+    """A simulated connection between two hosts."""
 
     id: LinkId
     ends: tuple[int, int]
+    """The indices of the two hosts: first the dialler (side 0), then the listener (side 1)."""
     channel: LinkChannel
     transmitters: tuple[Transmitter, Transmitter] = field(
         default_factory=lambda: (Transmitter(), Transmitter())
     )
 
     def side(self, end: int) -> int:
+        """Return 0 if the host with index `end` dialled this link, and otherwise 1."""
         return 0 if self.ends[0] == end else 1
 
     def sent_bytes(self, side: int, now: Instant) -> float:
-        """What has left in one direction by now."""
-        way = self.transmitters[side]
-        waiting = max(0, way.free_at - now) * self.channel.rate_bps / (8 * SECOND)
-        return max(0.0, way.taken_bytes - waiting)
+        """Return the number of bytes that have left `side` by `now`, excluding those
+        still queued.
+        """
+        transmitter = self.transmitters[side]
+        waiting = max(0, transmitter.free_at - now) * self.channel.rate_bps / (8 * SECOND)
+        return max(0.0, transmitter.taken_bytes - waiting)
 
 
 class Transmission(NamedTuple):
-    """A frame's first bit leaves at `depart`; its last arrives at `arrive`."""
+    """The timing of one frame: its first bit leaves at `depart`, its last bit arrives at
+    `arrive`.
+    """
 
     depart: Instant
     arrive: Instant
@@ -221,7 +255,9 @@ DropReason: TypeAlias = Literal["outbox-full", "contact-ended", "lost", "cut"]
 
 
 class Partitions:
-    """The pairs of ends between which nothing passes now. Directions are (from, to)."""
+    """The network partitions in force, which block frames between hosts in one or both
+    directions.
+    """
 
     def __init__(self) -> None:
         self._apart: frozenset[int] = frozenset()
@@ -229,26 +265,31 @@ class Partitions:
         self._out: frozenset[int] = frozenset()
         self._cuts: dict[tuple[int, int], None] = {}
         self.any = False
+        """Whether any partition, outage or cut is in force."""
 
     def isolate_group(self, ends: frozenset[int], *, one_way: bool = False) -> None:
-        """Between these ends and the others nothing passes; `one_way`: nothing from these."""
+        """Block traffic between a group of hosts and all others, replacing any previous group.
+
+        With `one_way`, only frames that leave the group are blocked.
+        """
         self._apart = ends
         self._one_way = one_way
         self._update()
 
     def isolate_each(self, ends: frozenset[int]) -> None:
-        """Nothing passes to or from any of these ends."""
+        """Block all traffic to and from each of these hosts, replacing any previous set."""
         self._out = ends
         self._update()
 
     def cut(self, a: int, b: int, *, one_way: bool = False) -> None:
-        """Nothing passes from `a` to `b`, nor back unless `one_way`."""
+        """Block frames from host `a` to host `b`, and in the reverse direction unless `one_way`."""
         self._cuts[a, b] = None
         if not one_way:
             self._cuts[b, a] = None
         self._update()
 
     def mend(self, a: int, b: int) -> None:
+        """Remove the cut between two hosts, in both directions."""
         self._cuts.pop((a, b), None)
         self._cuts.pop((b, a), None)
         self._update()
@@ -259,7 +300,7 @@ class Partitions:
         self._update()
 
     def is_open(self, source: int, to: int) -> bool:
-        """Whether frames pass from one end to the other."""
+        """Return whether frames can pass from host `source` to host `to`."""
         inside = source in self._apart
         outside = to in self._apart
         parted = inside != outside and (inside or not self._one_way)
@@ -267,7 +308,7 @@ class Partitions:
         return not parted and not out and (source, to) not in self._cuts
 
     def is_connected(self, a: int, b: int) -> bool:
-        """Whether frames pass both ways, as a link needs."""
+        """Return whether frames can pass in both directions, which a link requires."""
         return self.is_open(a, b) and self.is_open(b, a)
 
     def _update(self) -> None:
@@ -275,7 +316,7 @@ class Partitions:
 
 
 class FrameDelivery(NamedTuple):
-    """What arrives of a frame, and when; `corrupted`: not the bytes that were sent."""
+    """One copy of a frame as it arrives over an impaired link; `corrupted` if its bytes changed."""
 
     arrive: Instant
     frame: bytes
@@ -284,7 +325,10 @@ class FrameDelivery(NamedTuple):
 
 @dataclass(slots=True)
 class Impairment:
-    """What is wrong with the links of one end; shares are of frames."""
+    """Faults applied to all links of one host, in the manner of Linux's netem.
+
+    `loss`, `burst`, `duplicate`, `reorder`, `corrupt` and `replay` are probabilities per frame.
+    """
 
     loss: float = 0.0
     burst: float = 0.0
@@ -294,50 +338,59 @@ class Impairment:
     replay: float = 0.0
     delay_ns: Duration = 0
     rate: float = 1.0
+    """The fraction of the link's data rate that remains."""
     outbox_bytes: int = 0
+    """The capacity of each send queue, or 0 for the default."""
     silent_until: Instant = 0
+    """The time at which the current loss burst ends."""
     kept: dict[tuple[int, int], deque[bytes]] = field(default_factory=dict)
+    """Recent frames that may be replayed, by link id and sending side."""
 
     def drops(self, key: tuple[int, ...], now: Instant) -> bool:
-        """Whether this frame is lost; `key` names it: (seed, link, side, number)."""
+        """Decide whether a frame is lost, which may start a loss burst.
+
+        Args:
+            key: Identifies the frame for random sampling: (seed, link id, side, frame number).
+            now: The time at which the frame is sent.
+        """
         if now < self.silent_until:
             return True
-        if self.burst and self._draw("burst", key) < self.burst:
+        if self.burst and self._sample("burst", key) < self.burst:
             self.silent_until = now + BURST_NS
             return True
-        return self.loss > 0 and self._draw("lose", key) < self.loss
+        return self.loss > 0 and self._sample("lose", key) < self.loss
 
     def deliveries(
         self, key: tuple[int, ...], arrive: Instant, frame: bytes
     ) -> list[FrameDelivery]:
-        """What arrives in place of one intact frame."""
+        """Return what the receiver gets for one frame: delayed, corrupted or with extra copies."""
         arrive += self.delay_ns
-        if self.reorder and self._draw("reorder", key) < self.reorder:
-            arrive += round(LATE_NS * self._draw("late", key))
-        if self.corrupt and self._draw("corrupt", key) < self.corrupt:
+        if self.reorder and self._sample("reorder", key) < self.reorder:
+            arrive += round(LATE_NS * self._sample("late", key))
+        if self.corrupt and self._sample("corrupt", key) < self.corrupt:
             changed = corrupted(frame, random_bits(key[0], "mangle", *key[1:]))
             return [FrameDelivery(arrive, changed, True)]
         deliveries = [FrameDelivery(arrive, frame)]
-        if self.duplicate and self._draw("duplicate", key) < self.duplicate:
-            again = arrive + round(LATE_NS * self._draw("again", key))
-            deliveries.append(FrameDelivery(again, frame))
+        if self.duplicate and self._sample("duplicate", key) < self.duplicate:
+            duplicate_at = arrive + round(LATE_NS * self._sample("again", key))
+            deliveries.append(FrameDelivery(duplicate_at, frame))
         if self.replay:
             old = self.kept.setdefault((key[1], key[2]), deque(maxlen=KEPT_MAX))
-            if old and self._draw("replay", key) < self.replay:
+            if old and self._sample("replay", key) < self.replay:
                 chosen = random_bits(key[0], "old", *key[1:]) % len(old)
                 deliveries.append(FrameDelivery(arrive, old[chosen]))
             old.append(frame)
         return deliveries
 
     @staticmethod
-    def _draw(what: str, key: tuple[int, ...]) -> float:
+    def _sample(what: str, key: tuple[int, ...]) -> float:
         return random_fraction(key[0], what, *key[1:])
 
 
-def corrupted(frame: bytes, chance: int) -> bytes:
-    """The frame with one bit changed, or cut short."""
-    if not frame or chance % 4 == 0:
-        return frame[: chance // 4 % max(1, len(frame))]
+def corrupted(frame: bytes, sample: int) -> bytes:
+    """Return the frame truncated or with one bit flipped, as chosen by the random `sample`."""
+    if not frame or sample % 4 == 0:
+        return frame[: sample // 4 % max(1, len(frame))]
     changed = bytearray(frame)
-    changed[chance // 32 % len(frame)] ^= 1 << (chance // 4 % 8)
+    changed[sample // 32 % len(frame)] ^= 1 << (sample // 4 % 8)
     return bytes(changed)

@@ -1,8 +1,8 @@
-"""Modelled shards: how long a shard runs, what it puts out, and what it saves on the way.
+"""A model of shard execution: run time, output and checkpoints, without running any program.
 
-`ModelledExecutor` runs the shards of one node without workers, by the same rules under every
-driver: a shard takes its estimate, divided by the speed of its machine, and puts out a hash of what
-it was given. `HostExecutor` adds what faults and radiation do to the hosts of a simulator.
+`ModelledExecutor` follows the same rules under every driver. A shard runs for its estimated time
+divided by the machine's speed, and outputs a hash of its inputs. `HostExecutor` adds the effects of
+injected faults and of radiation on a simulated host.
 """
 
 from __future__ import annotations
@@ -25,19 +25,22 @@ from sim.engine.random_streams import random_fraction
 from sim.engine.simulator import Simulator
 
 CHECKPOINT_BYTES_MAX = 1_024
-"""A modelled shard's state is far smaller."""
+"""Maximum number of bytes read from a modelled checkpoint, which is always much smaller."""
 
 PostEvent = Callable[[Event], None]
 
 
 class CallAfter(Protocol):
-    """Calls a function when so much mission time has passed."""
+    """A function that schedules a callback after `delay_ns` of mission time."""
 
     def __call__(self, delay_ns: Duration, call: Callable[..., None], *arguments: Any) -> None: ...
 
 
 class ShardBlobs(Protocol):
-    """What a shard needs of a node's store. `put` raises MeshError where there is no room."""
+    """The part of a node's blob store that modelled shards use.
+
+    `put` raises `MeshError` if the store is full.
+    """
 
     def size(self, cid: Cid) -> int | None: ...
     def read(self, cid: Cid, offset: int, length: int) -> bytes | None: ...
@@ -45,9 +48,15 @@ class ShardBlobs(Protocol):
 
 
 class ModelledExecutor:
-    """`ports.ExecutorPort` without workers. `runs` has the shards at work, each under a number.
+    """An implementation of `ports.ExecutorPort` that models shards instead of running them.
 
-    `deliver` takes events that come of time; `post` those that answer the node while it is asking.
+    Args:
+        call_after: Schedules a callback in mission time.
+        blobs: The store that holds inputs and receives outputs and checkpoints.
+        post: Queues an event for the node. It is used for immediate replies to `run` and `stop`,
+            which are called while the node's effects are being executed.
+        deliver: Passes an event to the node from a timer callback. Defaults to `post`.
+        speed: The machine's speed, by which estimated run times are divided.
     """
 
     def __init__(
@@ -64,6 +73,7 @@ class ModelledExecutor:
         self._deliver = deliver or post
         self._speed = speed
         self.runs: dict[str, int] = {}
+        """The running shards, each with a serial number that invalidates timers of earlier runs."""
         self._count = 0
 
     def run(self, shard: RunShard) -> None:
@@ -89,29 +99,32 @@ class ModelledExecutor:
     def close(self) -> None:
         self.runs.clear()
 
-    # --- what a machine may alter ---------------------------------------------------------------
+    # --- hooks for subclasses -------------------------------------------------------------------
 
     def speed_of(self, shard: RunShard) -> float:
-        """Work that the shard does in a second, in seconds of its estimate."""
+        """Return how many seconds of its estimated run time the shard completes per second."""
         return self._speed * shard.speed
 
     def output_of(self, shard: RunShard, took_ns: Duration) -> bytes:
+        """Return the output of a shard that has finished after running for `took_ns`."""
         return modelled_output(shard)
 
     def store(self, data: bytes) -> Cid:
-        """Raises MeshError where there is no room."""
+        """Store an output or checkpoint and return its CID. Raise `MeshError` if the
+        store is full.
+        """
         return self._blobs.put(data)
 
-    # --- the life of a shard --------------------------------------------------------------------
+    # --- checkpoints and completion -------------------------------------------------------------
 
     def _work_done_ns(self, shard: RunShard) -> Duration:
-        """The work that its checkpoint saves it; 0 where it starts from the beginning."""
+        """Return the work already done according to the shard's checkpoint, or 0 without one."""
         state = self._blobs.read(shard.state, 0, CHECKPOINT_BYTES_MAX) if shard.state else None
         if state is None:
             return 0
         checkpoint = _decoder.decode(state)
         same = checkpoint.output == modelled_output(shard)
-        assert same, "a shard was given the state of another"
+        assert same, "a shard was given the checkpoint of a different shard"
         return checkpoint.done_ns
 
     def _schedule_checkpoint(
@@ -129,14 +142,14 @@ class ModelledExecutor:
         try:
             cid = self.store(state)
         except MeshError:
-            pass  # the next checkpoint may find room
+            pass  # the store is full; the next checkpoint may succeed
         else:
             self._deliver(ShardCheckpointed(shard.run, cid))
         self._schedule_checkpoint(number, shard, done_ns, speed)
 
     def _finish(self, number: int, shard: RunShard, took_ns: Duration, code: str) -> None:
         if self.runs.get(shard.run) != number:
-            return  # stopped, or the node has died
+            return  # the run was stopped, or the node has crashed
         del self.runs[shard.run]
         self._deliver(self._result(shard, took_ns, code))
 
@@ -152,7 +165,10 @@ class ModelledExecutor:
 
 
 class HostExecutor(ModelledExecutor):
-    """Runs the shards of a simulated host, which may be slow, full, false or hit by radiation."""
+    """The shard executor of a simulated host, which is subject to faults.
+
+    The host may be slowed down, have a full disk, falsify its results or suffer radiation upsets.
+    """
 
     def __init__(self, simulator: Simulator, host: Host, upsets_per_h: float) -> None:
         super().__init__(
@@ -184,7 +200,10 @@ class HostExecutor(ModelledExecutor):
         return hashlib.blake2b(output + mark.encode()).digest()
 
     def _radiation_upset(self, shard: RunShard, took_ns: Duration) -> str:
-        """What radiation has made of a run, each time something else; "" if it was spared."""
+        """Decide whether radiation corrupted a run, and return a salt for its wrong output.
+
+        The salt is different for every upset, and empty if the run was not affected.
+        """
         simulator = self._simulator
         site = self.host.config.site
         if not self._upsets_per_h or simulator.plan is None or not site:
@@ -196,18 +215,19 @@ class HostExecutor(ModelledExecutor):
 
 
 class ShardCheckpoint(msgspec.Struct, frozen=True, array_like=True):
-    """`output` is what the shard will put out: no two shards that differ have the same."""
+    """The saved state of a modelled shard."""
 
     output: bytes
+    """The shard's eventual output, which identifies the shard that the checkpoint belongs to."""
     done_ns: Duration
-    """Of its work, at speed 1."""
+    """The work completed so far, as run time on a machine of speed 1."""
 
 
 _decoder: msgspec.msgpack.Decoder[ShardCheckpoint] = msgspec.msgpack.Decoder(ShardCheckpoint)
 
 
 class ShardInputs(NamedTuple):
-    """What a shard of a job is given to work on."""
+    """The inputs that determine the output of a modelled shard."""
 
     kind: str
     model: Cid | None
@@ -216,13 +236,13 @@ class ShardInputs(NamedTuple):
 
 
 def modelled_output(run: RunShard | ShardInputs) -> bytes:
-    """What a simulated shard puts out: a hash of what it was given, so that reruns agree."""
+    """Return the output of a modelled shard: a hash of its inputs, so that reruns agree."""
     given = msgspec.msgpack.encode((run.kind, run.model, run.inputs, run.command))
     return hashlib.blake2b(given).digest()
 
 
 def expected_outputs(spec: JobSpec) -> list[Cid]:
-    """The names of what the shards of a job must put out."""
+    """Return the CID of the correct modelled output of each shard of a job, in shard order."""
     outputs: list[Cid] = []
     for shard in spec.shards:
         work = spec.work(shard)

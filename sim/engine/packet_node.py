@@ -1,8 +1,9 @@
-"""The nodes of the quick modes: the machines that decide where packets go, and no others.
+"""Reduced nodes for the `packets` and `paths` modes, with only the parts that move packets.
 
-Routes, links, gossip and membership of a `PacketNode` are the daemon's own, so it notices a failure
-and makes it known as a whole node does. Letters, blobs and services hear no event. A `PlannedNode`
-does without gossip, membership and handshakes too, for meshes in which nothing fails.
+A `PacketNode` runs the daemon's own routing, link, gossip and membership code, so it detects and
+announces failures as a complete node does. Its state machines for letters, blobs and services
+receive no events. A `PlannedNode`, for meshes in which nothing fails, also omits gossip, membership
+and handshakes.
 """
 
 from __future__ import annotations
@@ -31,25 +32,32 @@ from protocols.types import Duration, Instant, LinkId, NodeId
 
 
 class PlainForwarder(Forwarder):
-    """A forwarder that also says which hops are plain, so that `fast_path.py` can make them.
+    """A forwarder that also tells the fast path (fast_path.py) which hops it may handle.
 
-    A hop is plain if `Forwarder` would send the packet at once, unchanged but for its list of hops,
-    and wait for the answer as long as usual. Each condition here stands for a branch there.
+    These are the "plain" hops: `Forwarder` would send the packet at once, change only its hop list,
+    and wait for the acknowledgement with the default timeout. Each condition in this class mirrors
+    a branch in `Forwarder`.
     """
 
     def plain_hop(self, packet: Packet, now: Instant) -> NextHop | None:
-        """The next hop of a packet that is not for this node; None unless it is plain."""
+        """Return the next hop of a packet that is addressed to another node.
+
+        The result is None if there is no route, the packet would have to wait, or the neighbour has
+        recently been slow to acknowledge.
+        """
         hop = self._router.next_hop(packet.destination, now, (), len(packet.payload))
         if hop is None or hop.depart > now:
             return None
         return None if self.is_late(hop.node) else hop
 
     def is_late(self, node: NodeId) -> bool:
-        """Whether a neighbour has lately been so slow that it gets more time than usual."""
+        """Return whether a neighbour has recently been so slow that its timeout is extended."""
         return LATENESS_FACTOR * self._late.get(node, 0) > ACK_MARGIN_NS
 
     def is_news(self, packet: Packet, now: Instant) -> bool:
-        """Whether a packet that comes is alive, may go on, and has never been here."""
+        """Return whether an arriving packet is unexpired, within its hop limit and new to this
+        node.
+        """
         hops = packet.hops
         me = self._me
         if packet.expires_at <= now or len(hops) >= min(packet.hop_limit, HOP_LIMIT_MAX - 1):
@@ -59,7 +67,9 @@ class PlainForwarder(Forwarder):
         return me not in [hop.node for hop in hops]
 
     def has_room(self, count: int, size_bytes: int) -> bool:
-        """Whether so many more packets in custody would fill neither the store nor a window."""
+        """Return whether `count` more packets, `size_bytes` in total, fit in custody and the
+        window.
+        """
         custody = self._custody
         return (
             len(custody.packets) + count < HELD_MAX
@@ -67,25 +77,32 @@ class PlainForwarder(Forwarder):
         )
 
     def note_received(self, packet: Packet) -> None:
-        """Remember a packet as it came, against its copies."""
+        """Record an arriving packet so that later duplicates of it are recognised."""
         self._remember(self._seen, (packet.id, len(packet.hops)))
         if packet.destination == self._me:
             self._remember(self._delivered, packet.id)
 
     def adopt(self, packet: Packet, to: NodeId, sent_at: Instant, hop_ns: Duration) -> None:
-        """Have a packet in custody as if this forwarder had sent it on a plain hop."""
+        """Take custody of a packet from the fast path, as if this forwarder had sent it.
+
+        Args:
+            packet: The packet as it was sent.
+            to: The neighbour whose acknowledgement is outstanding.
+            sent_at: The time at which the packet was sent.
+            hop_ns: The expected one-way delay, from which the retransmission timeout is derived.
+        """
         due_at = sent_at + 2 * hop_ns
         self._custody.add(packet, sent_at)
         self._custody.update(Custody(packet, to, due_at + ACK_MARGIN_NS, tries=1, due_at=due_at))
 
 
 class PacketNode(Node):
-    """A node that has packets alone. Call `leave_out_work` before its first event."""
+    """A node that handles only packets. Call `leave_out_work` before its first event."""
 
     forwarder: PlainForwarder
 
     def leave_out_work(self, authenticator: Authenticator) -> None:
-        """From now on only the machines that packets need hear events."""
+        """Stop dispatching events to the state machines that packet forwarding does not need."""
         self.forwarder = PlainForwarder(
             self.config.node, self.router, self.neighbours, authenticator
         )
@@ -100,18 +117,24 @@ class PacketNode(Node):
         self._touched = dict.fromkeys(self._machines)
 
     def _needed(self) -> tuple[Machine, ...]:
-        """In the order of a whole node. The scheduler has a beacon to publish after a restart."""
+        """Return the state machines to keep, in the same order as in a complete node.
+
+        The scheduler is included because it publishes a load beacon after a restart.
+        """
         machines = self.trust, self.router, self.membership, self.neighbours
         return (*machines, self.forwarder, self.gossip, self.scheduler)
 
     def adopt(self, packet: Packet, to: NodeId, sent_at: Instant, hop_ns: Duration) -> None:
-        """`PlainForwarder.adopt`, between events: the deadline of this node may move."""
+        """Give the forwarder custody of a fast-path packet, outside of any event.
+
+        This may change the node's next deadline, so the caller must reschedule its timer.
+        """
         self.forwarder.adopt(packet, to, sent_at, hop_ns)
         self._touched[self.forwarder] = None
 
 
 class PlannedNode(PacketNode):
-    """A node whose links come up and end by the plan (`planned_links.py`)."""
+    """A node without gossip, whose links are set up from the contact plan by `PlannedLinks`."""
 
     def leave_out_work(self, authenticator: Authenticator) -> None:
         config = self.config
@@ -123,7 +146,10 @@ class PlannedNode(PacketNode):
 
 
 class PlannedNeighbours(Neighbours):
-    """Dials nobody: a link is ready when it is up, and ends with its contact."""
+    """A neighbour table that never dials or shakes hands.
+
+    A link is ready as soon as it is up, and is lost only when its contact ends.
+    """
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         match event:

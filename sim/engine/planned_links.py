@@ -1,7 +1,8 @@
-"""Links that follow from the contact plan by arithmetic, for meshes in which nothing fails.
+"""Links computed directly from the contact plan, for meshes in which nothing fails.
 
-Such a link is ready a handshake after its contact begins, and ends with it. No node has anything to
-tell the others, so none gossips. `is_predictable` says whether a plan is of that kind.
+Such a link becomes ready one handshake after its contact begins, and goes down when the contact
+ends. Nothing unexpected happens, so the nodes do not gossip. `is_predictable` decides whether a
+plan allows this shortcut.
 """
 
 from __future__ import annotations
@@ -33,30 +34,44 @@ from sim.engine.packet_node import PacketNode
 from sim.engine.simulator import Simulator
 
 RATE_MIN_BPS = 100e6
-"""On slower links a packet would notice the digests of gossip, which take 5 us at this rate."""
+"""Minimum link rate at which gossip traffic may be left out of the simulation.
+
+A gossip digest occupies a link for 5 us at this rate. On slower links it would delay packets
+noticeably.
+"""
 
 _READY_LIGHT_TIMES = HANDSHAKE_LIGHT_TIMES + 4
-"""By then both ends have their answer to a hello, with one light time to spare."""
+"""Light times after which both ends of a new link have had their `Hello` answered, plus one."""
 
 
 class PlannedLinks(FastPath):
-    """A link layer without dials. Nodes are `PlannedNode`s."""
+    """A link layer that brings links up and down by the contact plan, without dialling.
+
+    All nodes must be `PlannedNode`s.
+    """
 
     def __init__(self, simulator: Simulator, medium: Medium, heartbeat_ns: Duration) -> None:
         super().__init__(simulator, medium, heartbeat_ns)
         self.up_count = 0
-        """Links that are ready at both ends."""
+        """The number of links that are ready at both ends."""
         self._latest: dict[tuple[int, int], tuple[Link, int]] = {}
-        """By the sites of a direction: the link of its last contact, and the sender's side."""
+        """The most recent link and the sender's side of it, by (sending site, receiving site)."""
         self._computed = NO_HOPS
         self._counted = 0
         self._first_departures: dict[tuple[int, int], Instant] = {}
-        """Of computed packets, by host and tick."""
+        """The time of the first computed packet that each host routes in each tick, by (host,
+        tick).
+        """
 
-    # --- packets that were computed (hop_arithmetic.py) -----------------------------------------
+    # --- packets computed in bulk (hop_arithmetic.py) -------------------------------------------
 
     def add_computed(self, hops: Hops, host_at: IntArray) -> None:
-        """Take the hops of packets that are no events. `host_at` has the host of each site."""
+        """Register the hops of the packets that were computed in bulk instead of simulated.
+
+        Args:
+            hops: The hops in chronological order, as returned by `compute_packets`.
+            host_at: The host index of each site of the plan.
+        """
         self._computed = hops
         last_first = slice(None, None, -1)
         instants = hops.ready[last_first]
@@ -66,18 +81,26 @@ class PlannedLinks(FastPath):
         self._first_departures = dict(zip(keys, instants.tolist(), strict=True))
 
     def catch_up(self, host: Host) -> None:
-        """Before a node routes: its searches start from the first packet of the tick."""
+        """Tell a host's router about the first computed packet that it sent in the current tick.
+
+        A router's cached search starts at the first departure of a tick. Call this before the node
+        routes, so that it searches from the same time as in a full simulation.
+        """
         now = self._simulator.now
         first = self._first_departures.get((host.index, now // TREE_TICK_NS))
         if first is not None and first <= now and host.node is not None:
             host.node.router.note_departure(first)
 
-    def _way(self, host: Host, node: PacketNode, packet: Packet) -> tuple[NextHop, Link] | None:
+    def _next_hop_and_link(
+        self, host: Host, node: PacketNode, packet: Packet
+    ) -> tuple[NextHop, Link] | None:
         self.catch_up(host)
-        return super()._way(host, node, packet)
+        return super()._next_hop_and_link(host, node, packet)
 
     def settle_all(self) -> None:
-        """Also count the bytes of computed packets, and of their answers, on their links."""
+        """Settle all fast-path hops, and add computed traffic up to now to the links'
+        byte counts.
+        """
         super().settle_all()
         now = self._simulator.now
         begin = self._counted
@@ -85,16 +108,16 @@ class PlannedLinks(FastPath):
         hops = Hops(*(column[begin : self._counted] for column in self._computed))
         senders = np.concatenate([hops.a, hops.b])
         receivers = np.concatenate([hops.b, hops.a])
-        ways, rows = np.unique(senders << 32 | receivers, return_inverse=True)
+        directions, rows = np.unique(senders << 32 | receivers, return_inverse=True)
         sizes = np.bincount(rows, np.concatenate([hops.frame_bytes, hops.answer_bytes]))
-        for way, size in zip(ways.tolist(), sizes.tolist(), strict=True):
-            link, side = self._latest[divmod(way, 1 << 32)]
+        for direction, size in zip(directions.tolist(), sizes.tolist(), strict=True):
+            link, side = self._latest[divmod(direction, 1 << 32)]
             transmitter = link.transmitters[side]
             transmitter.taken_bytes += int(size)
             transmitter.free_at = max(transmitter.free_at, now)
 
     def computed_in_custody(self) -> list[int]:
-        """The site of each computed packet that has been sent and is not yet accepted."""
+        """Return the sending site of each computed packet that is awaiting its acknowledgement."""
         now = self._simulator.now
         hops = self._computed
         rows = slice(*np.searchsorted(hops.ready, (now - 2 * TREE_TICK_NS, now), "right"))
@@ -104,7 +127,7 @@ class PlannedLinks(FastPath):
     # --- links ----------------------------------------------------------------------------------
 
     def follow_plan(self, plan: ContactPlan, end: Instant) -> None:
-        """Schedule the link of every contact between two hosts, from now until `end`."""
+        """Schedule a link for every contact between two hosts from now until `end`."""
         simulator = self._simulator
         hosts = {plan.site_of(host.config.site): host for host in simulator.hosts_by_index}
         sites = {site for site in hosts if site is not None}
@@ -115,7 +138,10 @@ class PlannedLinks(FastPath):
     def _shake_hands(
         self, plan: ContactPlan, sites: tuple[int, int], dialler: Host, listener: Host
     ) -> None:
-        """The instants of `LinkLayer.open` and of the four hellos that follow it."""
+        """Create the link of a contact, and schedule when each end becomes ready and goes down.
+
+        The timing reproduces `LinkLayer.open` and the four `Hello` messages that follow it.
+        """
         now = self._simulator.now
         channel = self._medium.channel_between(dialler.index, listener.index, now)
         assert channel is not None and channel.finish is not None
@@ -126,18 +152,21 @@ class PlannedLinks(FastPath):
         accepted = now + HANDSHAKE_LIGHT_TIMES * channel.light_time(now)
         hosts = (dialler, listener)
         up = (accepted + channel.light_time(accepted), accepted)
-        heard = [self._greet(plan, hosts[side], link, up[side], 0) for side in (0, 1)]
+        arrivals = [self._send_hello(plan, hosts[side], link, up[side], 0) for side in (0, 1)]
         for side, host in enumerate(hosts):
             other = hosts[1 - side]
-            ready = self._greet(plan, other, link, heard[side], up[side])
+            ready = self._send_hello(plan, other, link, arrivals[side], up[side])
             if ready < channel.finish:
                 self._simulator.schedule(ready, self._on_ready, (host, other, link))
                 self._simulator.schedule(channel.finish, self._on_contact_end, (host, link))
 
-    def _greet(
+    def _send_hello(
         self, plan: ContactPlan, host: Host, link: Link, at: Instant, answers: Instant
     ) -> Instant:
-        """When a hello arrives that leaves at an instant; no sooner than the end if it is lost."""
+        """Transmit a `Hello` at `at` and return its arrival time.
+
+        If the contact has already ended, the result is `at`, which is then not before the end.
+        """
         hello = Hello(
             *(VERSION, host.id, host.name, plan.sky_digest, plan.policy_code, False, at, answers),
             *(host.config.trust.certificate, FEATURES),
@@ -158,11 +187,12 @@ class PlannedLinks(FastPath):
 
 
 def is_predictable(plan: ContactPlan, sites: Set[int], span: tuple[Instant, Instant]) -> bool:
-    """Whether nodes at these sites would make the links of `PlannedLinks`, and route by the plan.
+    """Return whether `PlannedLinks` reproduces the links and routes of real nodes at these sites.
 
-    They would not where a link is slow or far, or where a pair's contact follows another so closely
-    that the dial of the first is still remembered. A contact too short for a handshake has its ends
-    suspect each other, which changes a route only if no other path joins them.
+    It does not if a link is slow or very long, or if two contacts of one pair are so close that the
+    dial of the first would still affect the second. A contact that is too short for a handshake
+    makes its two ends suspect each other. That is acceptable as long as another path connects them,
+    because routes then stay the same.
     """
     if plan.rate_bps.min(initial=RATE_MIN_BPS) < RATE_MIN_BPS:
         return False
@@ -184,7 +214,10 @@ def is_predictable(plan: ContactPlan, sites: Set[int], span: tuple[Instant, Inst
 def _contacts(
     plan: ContactPlan, sites: Set[int], span: tuple[Instant, Instant]
 ) -> Iterator[tuple[int, int, Instant, Instant]]:
-    """Those between these sites that are open in a span, by begin; none begins before the span."""
+    """Yield (a, b, begin, finish) for each contact between these sites that overlaps `span`.
+
+    Contacts are ordered by start time, and `begin` is clamped to the start of the span.
+    """
     start, end = span
     for a, b, begin, finish, _ in plan.all_contacts():
         if begin > end:
@@ -194,7 +227,10 @@ def _contacts(
 
 
 def _wait_ns(plan: ContactPlan, overlay: Overlay, ends: tuple[int, int], at: Instant) -> Duration:
-    """How long the earliest path between two sites waits for contacts; WAIT_NS without one."""
+    """Return how long the earliest route between two sites waits for contacts to open.
+
+    The result is `WAIT_NS` if there is no route.
+    """
     tree = earliest_arrival_at(plan, ends[0], at, overlay, ends[1])
     hops = tree.path(ends[1])
     if not hops:

@@ -1,4 +1,7 @@
-"""Independent random draws: each is a hash of the seed and a key, so that none moves another."""
+"""Independent, reproducible random values, each derived by hashing the seed with a key.
+
+There is no shared generator, so adding or removing one use of randomness does not affect any other.
+"""
 
 from __future__ import annotations
 
@@ -7,16 +10,16 @@ from random import Random
 
 
 def random_bits(seed: int, *key: str | int) -> int:
-    """64 random bits that belong to this seed and key alone."""
+    """Return a pseudorandom 64-bit integer that depends only on the seed and the key."""
     text = "\x1f".join((str(seed), *map(str, key)))
     return int.from_bytes(hashlib.blake2b(text.encode(), digest_size=8).digest(), "big")
 
 
 def random_fraction(seed: int, *key: str | int) -> float:
-    """A random number in [0, 1) that belongs to this seed and key alone."""
+    """Return a pseudorandom number in [0, 1) that depends only on the seed and the key."""
     return (random_bits(seed, *key) >> 11) / (1 << 53)
 
 
 def random_stream(seed: int, *key: str | int) -> Random:
-    """A generator that belongs to this seed and key alone."""
+    """Return a new random number generator whose output depends only on the seed and the key."""
     return Random(random_bits(seed, *key))

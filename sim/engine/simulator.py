@@ -1,8 +1,9 @@
-"""The discrete-event simulator: one clock, the hosts, and every event on its way to a node.
+"""The core of the discrete-event simulator: the clock, the hosts and the event loop.
 
-`Simulator` takes call after call from its queue. An event goes to the node of a host; the effects
-that the node returns are executed in order, as meshd/daemon/driver.py does on trio, and lead to
-further calls. Links, shards and faults work on a `Simulator`; `sim.world.World` assembles them.
+`Simulator` runs scheduled calls from its queue in time order. When a call delivers an event to a
+node, the effects that the node returns are executed in order, as meshd/daemon/driver.py does on
+trio, and may schedule further calls. The link layer, shard executors and fault injector all operate
+on a `Simulator`, and `sim.world.World` assembles them.
 """
 
 from __future__ import annotations
@@ -42,30 +43,33 @@ from sim.engine.trace import Trace
 EffectHandler: TypeAlias = Callable[[Host, Any], None]
 
 LETTER_READ_DELAY_NS = 5 * SECOND
-"""How long a letter lies in a mailbox before an application takes it."""
+"""Time for which a letter stays in the mailbox before the simulated application reads it."""
 
 SUPERVISOR_RESTART_NS = SECOND
-"""After a daemon has stopped by itself, its supervisor starts it again."""
+"""Delay before a simulated supervisor restarts a daemon that stopped after a failed commit."""
 
 
 class Observer(Protocol):
-    """Sees all events, effects and frames, and raises when one breaks an invariant."""
+    """An invariant checker, which sees every event, effect and frame and raises on a violation."""
 
     reached: Counter[str]
+    """How often each coverage label passed to `Simulator.sometimes` has been reached."""
 
     def before_event(self, host: Host, event: Event, now: Instant) -> None: ...
     def after_event(self, host: Host, event: Event, effects: Sequence[Effect]) -> None: ...
     def on_effect(self, host: Host, effect: Effect) -> None: ...
-    def on_frame_sent(self, link: Link, side: int, size: int, ride: Transmission) -> None: ...
-    def on_frame_arrived(self, path: LinkChannel, ride: Transmission) -> None: ...
+    def on_frame_sent(self, link: Link, side: int, size: int, sent: Transmission, /) -> None: ...
+    def on_frame_arrived(self, channel: LinkChannel, sent: Transmission, /) -> None: ...
     def on_packet_swallowed(self, packet: PacketId) -> None: ...
 
 
 class Recorder(Protocol):
-    """Notes what becomes of packets, letters and jobs."""
+    """A collector of the outcomes of packets, letters and jobs."""
 
     swallowed: set[PacketId]
+    """The packets that black-hole nodes have dropped."""
     falsified: set[JobId]
+    """The jobs for which some shard has produced a wrong result."""
 
     def record(self, effect: Effect | Event, now: Instant) -> None: ...
     def on_packet_sent(self, frame: bytes, queued_ns: Duration, sending_ns: Duration) -> None: ...
@@ -73,7 +77,21 @@ class Recorder(Protocol):
 
 
 class Simulator(ABC):
-    """Runs the nodes of its hosts. `handlers` has an entry for every type of effect."""
+    """A discrete-event loop that runs the nodes of simulated hosts on one virtual clock.
+
+    A subclass implements `start` and `kill`, and completes `handlers`, which must have an entry for
+    every effect type other than `Persist`.
+
+    Args:
+        seed: The seed from which all random decisions are derived.
+        plan: The contact plan, or None if there is none.
+        start: The initial simulated time.
+        recorder: Collects the outcomes of packets, letters and jobs.
+        checker: Checks the invariants; None disables the checks.
+        queue: The event queue; a `CalendarQueue` by default.
+        commit_ns: The time that a disk commit takes; 0 makes commits instantaneous.
+        trace_lines_max: The number of recent trace entries that are also kept as text.
+    """
 
     trace_type: ClassVar[type[Trace]] = Trace
 
@@ -114,15 +132,18 @@ class Simulator(ABC):
             PayloadOffered: self.post,
         }
 
-    # --- lives of nodes, as a subclass begins and ends them ---------------------------------------
+    # --- node lifecycle, implemented by a subclass ----------------------------------------------
 
     @abstractmethod
     def start(self, *names: str) -> None:
-        """Start the nodes of these hosts, or of all, now."""
+        """Start the nodes of the named hosts now, or of all hosts if no name is given."""
 
     @abstractmethod
     def kill(self, name: str, *, torn: bool = False) -> None:
-        """End a node at once, with all that is not on its disk."""
+        """Crash a node immediately, so that it loses all state that is not on disk.
+
+        With `torn`, some of its pending commits may still become durable.
+        """
 
     # --- hosts ----------------------------------------------------------------------------------
 
@@ -136,16 +157,18 @@ class Simulator(ABC):
         return self.hosts[name]
 
     def host_of(self, node: NodeId) -> Host | None:
+        """Return the host of the node with this id, or None if there is none."""
         return self._hosts_by_id.get(node)
 
     def name_of(self, node: NodeId) -> str:
+        """Return a node's name, or its id if the node is unknown."""
         host = self._hosts_by_id.get(node)
         return host.name if host else node
 
     # --- time -----------------------------------------------------------------------------------
 
     def run_until(self, instant: Instant) -> None:
-        """Let everything happen up to an instant, and what happens at it too."""
+        """Run all calls scheduled at or before `instant`, and advance the clock to that time."""
         for at, _, action, arguments in self.queue.pop_until(instant):
             self.now = at
             action(*arguments)
@@ -155,30 +178,41 @@ class Simulator(ABC):
         self.run_until(self.now + duration)
 
     def schedule(self, at: Instant, action: Callback, arguments: tuple[Any, ...]) -> None:
-        """One entry of the queue. What falls on one instant happens in the order of scheduling."""
-        assert at >= self.now, f"{at} is past"
+        """Schedule a call at time `at`. Calls for the same time run in the order of scheduling."""
+        assert at >= self.now, f"cannot schedule a call in the past, at {at}"
         self.queue.push(at, action, arguments)
 
     def call_after(self, delay_ns: Duration, call: Callback, *arguments: Any) -> None:
         self.schedule(self.now + delay_ns, call, arguments)
 
     def sometimes(self, what: str, times: int = 1) -> None:
-        """An interesting state was reached (`sim.fuzz.sometimes` has the names)."""
+        """Count that the run has reached an interesting state, for the fuzzer's coverage report.
+
+        Args:
+            what: The label of the state, as listed in `sim.fuzz.sometimes`.
+            times: The amount to add. Callers may pass a condition, since False adds nothing.
+        """
         if times and self.checker:
             self.checker.reached[what] += times
 
     # --- events ---------------------------------------------------------------------------------
 
     def post(self, host: Host, event: Event, at: Instant | None = None) -> None:
-        """An event for this life of a node; it dies with it."""
+        """Schedule an event for a host's node at time `at`, or now by default.
+
+        The event is discarded if the node crashes or restarts before then.
+        """
         self.schedule(self.now if at is None else at, self._arrive, (host, host.incarnation, event))
 
-    def _arrive(self, host: Host, life: int, event: Event) -> None:
-        if host.incarnation == life and host.node is not None:
+    def _arrive(self, host: Host, incarnation: int, event: Event) -> None:
+        if host.incarnation == incarnation and host.node is not None:
             self.deliver(host, event)
 
     def inject(self, host: Host, event: Event) -> None:
-        """An event from outside, now, for the node that is up by then; if none is, it is lost."""
+        """Schedule an external event, such as a client request, for the current time.
+
+        It goes to whichever incarnation of the node is running by then, and is lost if none is.
+        """
         self.schedule(self.now, self._arrive_from_outside, (host, event))
 
     def _arrive_from_outside(self, host: Host, event: Event) -> None:
@@ -186,7 +220,7 @@ class Simulator(ABC):
             self.deliver(host, event)
 
     def deliver(self, host: Host, event: Event) -> None:
-        """Hand an event to a living node; it waits where the node stands still."""
+        """Pass an event to a running node now, or queue it if the node is paused or slow."""
         backlog = host.backlog
         if backlog is None:
             self.handle_event(host, event)
@@ -200,7 +234,7 @@ class Simulator(ABC):
             self.handle_event(host, backlog.waiting.popleft())
 
     def handle_event(self, host: Host, event: Event) -> None:
-        """Have a node handle an event, execute its effects, and see when it wants to wake."""
+        """Let a node handle an event, execute the resulting effects and reschedule its timer."""
         node = host.node
         now = self.now
         checker = self.checker
@@ -215,11 +249,15 @@ class Simulator(ABC):
         if effects:
             self.trace.add_effects(now, host.index, effects)
             self.execute(host, effects)
-        if host.node is node:  # a failed commit has ended it otherwise
+        if host.node is node:  # false if a failed commit has stopped the node
             self.schedule_wake(host, node.next_deadline())
 
     def schedule_wake(self, host: Host, deadline: Instant | None) -> None:
-        """At most one wake-up under way is the one that counts: the earliest."""
+        """Set a node's timer to `deadline` on its own clock; None cancels the timer.
+
+        A new wake-up is queued only if it is earlier than the pending one. A wake-up that comes too
+        early reschedules itself, and superseded ones are ignored.
+        """
         host.deadline = deadline
         if deadline is None:
             return
@@ -229,43 +267,45 @@ class Simulator(ABC):
             host.wake_at = at
             self.schedule(at, self._wake, (host, host.incarnation, at))
 
-    def _wake(self, host: Host, life: int, at: Instant) -> None:
-        if host.incarnation != life or host.wake_at != at or host.node is None:
+    def _wake(self, host: Host, incarnation: int, at: Instant) -> None:
+        if host.incarnation != incarnation or host.wake_at != at or host.node is None:
             return
         host.wake_at = None
         shown = at if host.clock is None else host.clock.read(at)
         if host.deadline is None or host.deadline > shown:
-            self.schedule_wake(host, host.deadline)  # put off meanwhile
+            self.schedule_wake(host, host.deadline)  # the deadline was postponed or cancelled
             return
         host.check_wake_loop(at)
         self.deliver(host, TimerFired())
 
-    # --- nodes that stand still -----------------------------------------------------------------
+    # --- paused and slow nodes ------------------------------------------------------------------
 
     def hold_events(self, host: Host, backlog: EventBacklog) -> None:
-        """From now on events wait in this backlog, unless the node is down or still starting."""
+        """Queue a node's future events in `backlog`, unless the node is down or still starting."""
         if host.node is not None and host.disk.startup_backlog is None:
             self._release_backlog(host)
             host.backlog = backlog
 
     def release_events(self, host: Host) -> None:
-        """The node takes events as they come again, first those that waited."""
+        """End a pause or slowdown: let the node handle its queued events and then run normally."""
         if host.disk.startup_backlog is None:
             self._release_backlog(host)
 
     def hold_until_first_commit(self, host: Host) -> None:
-        """Events after a node's start wait until that is on disk, as in the daemon's driver."""
+        """Hold a newly started node's events until its first commit is durable, as the
+        daemon does.
+        """
         if host.disk.unsynced:
             host.backlog = host.disk.startup_backlog = EventBacklog()
 
     def _release_backlog(self, host: Host) -> None:
-        """All that waited comes at once; timers first, as in the daemon's loop."""
+        """Let a node handle all queued events at once, timers first as in the daemon's loop."""
         backlog = host.backlog
         if backlog is None:
             return
         self.sometimes("events waited for a node that stood still", len(backlog.waiting) > 8)
         backlog.timers_first()
-        while backlog.waiting and host.backlog is backlog:  # one of them may end the node
+        while backlog.waiting and host.backlog is backlog:  # an event may crash the node
             self.handle_event(host, backlog.waiting.popleft())
         if host.backlog is backlog:
             host.backlog = None
@@ -273,7 +313,11 @@ class Simulator(ABC):
     # --- effects --------------------------------------------------------------------------------
 
     def execute(self, host: Host, effects: list[Effect]) -> None:
-        """In order. What follows a Persist waits for its commit, while other events go on."""
+        """Execute a node's effects in order.
+
+        Effects that follow a `Persist` are deferred until its commit is durable. The node may
+        handle other events in the meantime.
+        """
         handlers = self.handlers
         checker = self.checker
         for index, effect in enumerate(effects):
@@ -285,7 +329,7 @@ class Simulator(ABC):
             handlers[type(effect)](host, effect)
 
     def _persist(self, host: Host, effects: list[Effect]) -> None:
-        """All rows of an event are committed together; the rest follows."""
+        """Commit all writes of one event atomically, and then execute the remaining effects."""
         commit, rest = split_commit(effects)
         host.disk.unsynced.append(commit)
         if self._commit_ns:
@@ -294,8 +338,8 @@ class Simulator(ABC):
         else:
             self._commit(host, host.incarnation, rest)
 
-    def _commit(self, host: Host, life: int, rest: list[Effect]) -> None:
-        if host.incarnation != life:
+    def _commit(self, host: Host, incarnation: int, rest: list[Effect]) -> None:
+        if host.incarnation != incarnation:
             return
         commit = host.disk.unsynced.popleft()
         if host.disk.failing:
@@ -304,13 +348,16 @@ class Simulator(ABC):
         host.disk.apply(commit)
         self.execute(host, rest)
         startup = host.disk.startup_backlog
-        if startup is not None and host.incarnation == life:
+        if startup is not None and host.incarnation == incarnation:
             host.disk.startup_backlog = None
             if host.backlog is startup:
                 self._release_backlog(host)
 
     def _fail_commit(self, host: Host, commit: Commit) -> None:
-        """The rows of the commit may be on disk or not. The daemon stops, and is started again."""
+        """Simulate an I/O error during a commit: the daemon stops and is restarted later.
+
+        Whether the commit's rows reached the disk is decided at random.
+        """
         host.disk.failing = False
         if random_bits(self.seed, "eio", host.name, host.incarnation) % 2:
             host.disk.apply(commit)
@@ -320,8 +367,8 @@ class Simulator(ABC):
         at = self.now + SUPERVISOR_RESTART_NS
         self.schedule(at, self._restart_stopped, (host, host.incarnation))
 
-    def _restart_stopped(self, host: Host, life: int) -> None:
-        if host.node is None and host.incarnation == life:
+    def _restart_stopped(self, host: Host, incarnation: int) -> None:
+        if host.node is None and host.incarnation == incarnation:
             self.start(host.name)
 
     def _record(self, host: Host, effect: Effect) -> None:

@@ -1,4 +1,7 @@
-"""Trace: one hash over all that happened. Same seed, same hash, whatever PYTHONHASHSEED says."""
+"""The trace of a simulation: a running hash of all events and effects.
+
+The same seed always gives the same hash, regardless of `PYTHONHASHSEED`.
+"""
 
 from __future__ import annotations
 
@@ -15,31 +18,33 @@ from meshd.recording.tags import TAGS
 from protocols.types import SECOND, Instant
 
 LINE_CHARACTERS_MAX = 240
+"""Length at which a human-readable trace line is truncated."""
 
 BUFFER_BYTES = 1 << 16
-"""What happened is packed into a buffer and hashed when that is full: one call in a thousand."""
+"""Size at which the buffer of packed entries is hashed, about once per thousand entries."""
 
 ENTRY_FORMAT = "<qiHqI"
-"""How the head of an entry is packed (struct): instant, node, code, number, length of body."""
+"""The `struct` format of a trace entry's header: time, node, type code, number, body length."""
 
 NAME_ENTRY = 0
-"""The code of an entry that gives the next code a name; `number` is that code."""
+"""The type code of an entry that defines a new code: `number` is the code, the body its name."""
 
 
 TraceSink: TypeAlias = Callable[[bytes], None]
 
 
 class Trace:
-    """Hashes every event given to a node and every effect it asked for, in order.
+    """A running hash of every event delivered to a node and every effect it returned, in order.
 
-    An entry is packed as (instant, node, code, number, length of body) and a body. Codes are given
-    to types when first met, with their names, so they mean the same in every run. Frames and
-    wake-ups, nine of ten entries, are packed as they are; other bodies are msgpack. With
-    `lines_max` the last so many are also kept as text, for people.
+    Each entry is a header (time, node, type code, number, body length) followed by a body. A type
+    gets its code on first use, and an entry with its name is written then, so a trace is
+    self-describing. Frames and timer events, which are nine in ten entries, are packed without
+    further encoding; other bodies are msgpack. The last `lines_max` entries are also kept as
+    readable text in `lines`.
     """
 
     sink: TraceSink | None = None
-    """Takes all that is hashed, in order: a file's `write`."""
+    """An optional callback, such as a file's `write`, that receives all hashed bytes in order."""
 
     def __init__(self, lines_max: int = 0) -> None:
         self._hash = hashlib.blake2b(digest_size=16)
@@ -53,6 +58,7 @@ class Trace:
 
     @property
     def hash(self) -> str:
+        """The hexadecimal digest of all entries so far."""
         self._flush()
         return self._hash.hexdigest()
 
@@ -63,17 +69,20 @@ class Trace:
         for effect in effects:
             self._add(at, node, ">", effect)
 
-    def type_code(self, way: str, kind: type) -> int:
-        """The code of a type of event ("<") or effect (">"); names it when it is first met."""
-        code = self._codes.get((way, kind))
+    def type_code(self, direction: str, kind: type) -> int:
+        """Return the code of an event type (direction "<") or an effect type (direction ">").
+
+        On first use, this assigns the code and writes an entry with the type's name.
+        """
+        code = self._codes.get((direction, kind))
         if code is None:
-            code = self._codes[way, kind] = len(self._codes) + 1
-            name = f"{way}{TAGS[kind]}".encode()
+            code = self._codes[direction, kind] = len(self._codes) + 1
+            name = f"{direction}{TAGS[kind]}".encode()
             self.add_entry(0, -1, NAME_ENTRY, code, name)
         return code
 
     def add_entry(self, at: Instant, node: int, code: int, number: int, body: bytes = b"") -> None:
-        """One entry of the trace."""
+        """Append a raw entry to the trace. For a frame, `number` is the id of its link."""
         buffer = self._buffer
         buffer += self._head(at, node, code, number, len(body))
         if body:
@@ -87,10 +96,10 @@ class Trace:
             self.sink(bytes(self._buffer))
         self._buffer.clear()
 
-    def _add(self, at: Instant, node: int, way: str, what: Event | Effect) -> None:
+    def _add(self, at: Instant, node: int, direction: str, what: Event | Effect) -> None:
         self.count += 1
         kind = type(what)
-        code = self._codes.get((way, kind)) or self.type_code(way, kind)
+        code = self._codes.get((direction, kind)) or self.type_code(direction, kind)
         if isinstance(what, FrameReceived | SendFrame):
             self.add_entry(at, node, code, what.link, what.frame)
         elif kind is TimerFired:
@@ -98,11 +107,14 @@ class Trace:
         else:
             self.add_entry(at, node, code, 0, self._body(what))
         if self._lines_max:
-            line = f"{at / SECOND:.9f} {node} {way} {what!r}"
+            line = f"{at / SECOND:.9f} {node} {direction} {what!r}"
             self.lines.append(line[:LINE_CHARACTERS_MAX])
 
     def _body(self, what: Event | Effect) -> bytes:
-        """What is seldom: a plan and a roster by their digest, since all they hold follows."""
+        """Encode an event or effect other than a frame or timer event.
+
+        A contact plan or roster is represented by its digest, which identifies its contents.
+        """
         match what:
             case PlanLoaded():
                 return what.plan.digest.encode()
@@ -113,7 +125,7 @@ class Trace:
 
 
 class NoTrace(Trace):
-    """Takes no events and no effects: for the quick modes."""
+    """A trace that ignores all events and effects, used in the `packets` and `paths` modes."""
 
     def add_event(self, at: Instant, node: int, event: Event) -> None:
         return

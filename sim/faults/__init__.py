@@ -1,6 +1,7 @@
-"""What can go wrong in a simulated mesh.
+"""Fault injection for simulated meshes.
 
-To add a fault: its action goes to sim/scenario/actions.py, its effect and the promises that it
-waives (`Host.waived`) to `FaultInjector` (injector.py), how it is drawn to `FAULTS` (registry.py),
-and a bug that it uncovers to tests/mutants.
+Adding a fault takes four steps. Define its action in sim/scenario/actions.py. Implement it in
+`FaultInjector` (injector.py), and record any guarantees that it breaks in `Host.waived`. Add a
+random generator for it to `FAULTS` (registry.py). Finally, add a planted bug that the fault
+uncovers to tests/mutants.
 """

@@ -1,7 +1,8 @@
-"""Byzantine nodes: what a node that has been taken over sends its neighbours.
+"""Byzantine faults: the false messages ("lies") that a compromised node sends its neighbours.
 
-Records that are forged, stale or contradict each other, certificates that do not hold, and packets
-in the name of another node. Each lie is the message that one neighbour gets.
+They include forged, stale and contradictory gossip records, invalid certificates, and packets with
+a spoofed source. Each lie is built by a method that returns the message for one neighbour; its
+`number` argument is that neighbour's index.
 """
 
 from __future__ import annotations
@@ -29,17 +30,23 @@ from sim.engine.random_streams import random_stream
 from sim.engine.simulator import Simulator
 
 STRANGER = "stranger"
-"""A node that no operator knows."""
+"""The name of an invented node that no operator has certified."""
 
 SEQUENCE_LEAD = 50
-"""Sequence numbers between a lie and what its author has said: the author numbers on from it."""
+"""Amount by which a false record's sequence number exceeds the author's latest real one.
+
+If the record is accepted, the author has to continue numbering from there.
+"""
 
 UNREACHED_SEQUENCE = 1_000_000
-"""No author has come to it: what is refused must leave no trace of it."""
+"""A sequence number higher than any real one, used for records that must be rejected.
+
+If this number shows up in any node's state, a rejected record has left a trace.
+"""
 
 
 class Liar:
-    """Sends lies from nodes of a simulator. `_lies` has them by their names in scenarios."""
+    """Makes simulated nodes send Byzantine messages, selected by their names in scenario files."""
 
     def __init__(
         self, simulator: Simulator, links: LinkLayer, authorities: CertificateAuthorities
@@ -65,7 +72,10 @@ class Liar:
         }
 
     def send(self, host: Host, lie: str) -> None:
-        """Send a lie over every greeted link of a node, if that is up."""
+        """Send the named lie to every neighbour that has completed its handshake with the host.
+
+        This does nothing if the host's node is down.
+        """
         if host.node is None:
             return
         for number, neighbour in enumerate(host.node.neighbours.view()):
@@ -73,39 +83,43 @@ class Liar:
                 frame = protocols.LINK.encode(self._lies[lie](host, number))
                 self._links.send(host, SendFrame(neighbour.link, frame))
 
-    # --- records that any node could refuse -----------------------------------------------------
+    # --- lies that are possible in any mesh -----------------------------------------------------
 
     def _forged(self, host: Host, number: int) -> Records:
-        """In the name of another node, signed with our key."""
+        """Build a record in the name of another node, but signed with the liar's own key."""
         victim = self._victim(host)
         body = Presence(victim.name, "", ("/sim/nowhere",))
         return Records((self._record(victim.id, UNREACHED_SEQUENCE, body, by=host),))
 
     def _stale(self, host: Host, number: int) -> Records:
-        """What a neighbour may have kept: genuine, and long overtaken."""
+        """Build a correctly signed but long outdated record of another node, as in a
+        replay attack.
+        """
         victim = self._victim(host)
         issued_at = self._simulator.now - 60 * SECOND
         statement = Statement(victim.id, 1, issued_at, PRESENCE_TTL_NS, LinkState((), ()))
         return Records((sign(statement, victim.sign),))
 
     def _future(self, host: Host, number: int) -> Records:
+        """Build a record of the liar that is dated an hour in the future."""
         issued_at = self._simulator.now + HOUR
         sequence = _last_sequence(host) + SEQUENCE_LEAD
         statement = Statement(host.id, sequence, issued_at, PRESENCE_TTL_NS, host.presence)
         return Records((sign(statement, host.sign),))
 
     def _equivocal(self, host: Host, number: int) -> Records:
-        """Another address for each neighbour, under one sequence number."""
+        """Build a record whose address differs for each neighbour, under one sequence number."""
         body = Presence(host.name, host.config.site, (f"/sim/{host.name}/{number}",))
         sequence = _last_sequence(host) + SEQUENCE_LEAD
         return Records((self._record(host.id, sequence, body, by=host),))
 
     def _poisoned(self, host: Host, number: int) -> Records:
-        """Addresses that lead nowhere, and links of no length to all nodes."""
+        """Build records that advertise unusable addresses and zero-delay links to all nodes."""
         sequence = _last_sequence(host) + SEQUENCE_LEAD
-        # A false site would part it from all its contacts for as long as the record lives.
+        # Keep the true site: a false one would cost the node all contacts until the record expires.
         nowhere = Presence(host.name, host.config.site, ("", "x" * 1_000, "/ip4/0.0.0.0/tcp/0"))
-        host.waived.add("links")  # after a restart it believes its own record, and misses them
+        # After a restart the node believes its own false record and expects these links to exist.
+        host.waived.add("links")
         near = LinkState(tuple(StandingLink(tag_of(node), 0) for node in self._others(host)), ())
         return Records(
             (
@@ -115,14 +129,20 @@ class Liar:
         )
 
     def _two_tongued(self, host: Host, number: int) -> Records:
-        """Of a node that does not exist, so that none corrects what is said in its name."""
+        """Build a record that differs for each neighbour, in the name of a nonexistent node.
+
+        Since the author does not exist, it never publishes a newer record to resolve the conflict.
+        """
         stranger = node_id(self._simulator.seed, f"two-tongued-{self._simulator.now}")
         lifetime_ns = PRESENCE_TTL_NS + number
-        said = Statement(stranger, 1, self._simulator.now, lifetime_ns, LinkState((), ()))
-        return Records((sign(said, modelled_signer(stranger)),))
+        statement = Statement(stranger, 1, self._simulator.now, lifetime_ns, LinkState((), ()))
+        return Records((sign(statement, modelled_signer(stranger)),))
 
     def _impostor(self, host: Host, number: int) -> Packet:
-        """A letter that seems to come by us; it is sealed with the only key we have."""
+        """Build a letter that the liar pretends to relay for another node.
+
+        Its MAC is made with the liar's own key, because the liar does not have the source's.
+        """
         seed = self._simulator.seed
         now = self._simulator.now
         others = self._others(host)
@@ -136,43 +156,45 @@ class Liar:
         packet = Packet(name, source, destination, "letter", letter, now, expires_at, 64, hops)
         return authentic(packet, host.authenticate)
 
-    # --- what no operator has allowed -----------------------------------------------------------
+    # --- lies about certificates, for meshes with operators -------------------------------------
 
     def _expired_hello(self, host: Host, number: int) -> Hello:
+        """Build a handshake message that carries an expired certificate."""
         now = self._simulator.now
         sealed = self._expired_certificate(host)
         return Hello(VERSION, host.id, host.name, "", "", True, now, now, sealed)
 
     def _uncertified(self, host: Host, number: int) -> Records:
-        """A node without a certificate joins the mesh by way of a member."""
+        """Build the presence record of an outsider that has no certificate."""
         return self._of_stranger(1, Presence(STRANGER, "", ("/sim/nowhere",)))
 
     def _borrowed(self, host: Host, number: int) -> Records:
-        """The same node, with the certificate of that member."""
+        """Build the presence record of an outsider that presents the liar's certificate."""
         certificate = host.config.trust.certificate
         return self._of_stranger(2, Presence(STRANGER, "", (), None, certificate))
 
     def _expired(self, host: Host, number: int) -> Records:
+        """Build a presence record of the liar that carries an expired certificate."""
         sealed = self._expired_certificate(host)
         return self._own(host, Presence(host.name, host.config.site, (), None, sealed))
 
     def _moved(self, host: Host, number: int) -> Records:
-        """Elements of a satellite that another operator flies."""
+        """Build an orbital element update for a satellite that belongs to another operator."""
         operators = len(self._authorities.ids)
         own = host.index % operators
         other = (host.index + 1) % operators
         return self._elements(host, f"sat-{other if other != own else 99}-1", 7, 1e-4)
 
     def _impossible(self, host: Host, number: int) -> Records:
-        """Elements of its own operator's satellite, that lead under the ground."""
+        """Build an element update that puts one of the operator's own satellites under ground."""
         own = host.index % len(self._authorities.ids)
         return self._elements(host, f"sat-{own}-1", 8, 0.9)
 
     def _revoking(self, host: Host, number: int) -> Records:
-        """A node that is no operator takes back the certificates of all."""
+        """Build a revocation of all certificates, signed by a node that is not an operator."""
         return self._own(host, Revocations(tuple(range(1, 100))))
 
-    # --- parts of lies --------------------------------------------------------------------------
+    # --- helpers --------------------------------------------------------------------------------
 
     def _others(self, host: Host) -> list[NodeId]:
         return [other.id for other in self._simulator.hosts.values() if other is not host]
@@ -191,8 +213,8 @@ class Liar:
 
     def _of_stranger(self, sequence: int, body: Body) -> Records:
         stranger = node_id(self._simulator.seed, STRANGER)
-        said = Statement(stranger, sequence, self._simulator.now, PRESENCE_TTL_NS, body)
-        return Records((sign(said, modelled_signer(stranger)),))
+        statement = Statement(stranger, sequence, self._simulator.now, PRESENCE_TTL_NS, body)
+        return Records((sign(statement, modelled_signer(stranger)),))
 
     def _elements(self, host: Host, name: str, number: int, eccentricity: float) -> Records:
         now = self._simulator.now

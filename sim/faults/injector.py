@@ -1,4 +1,4 @@
-"""Fault injector: does to a simulated mesh what the actions of a timeline ask, and undoes it."""
+"""Applies the fault actions of a scenario's timeline to a simulated mesh, and reverts them."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ from sim.scenario.actions import (
 
 
 class FaultInjector:
-    """The faults of one simulator. `table` has an entry for every action it performs."""
+    """Injects link, clock, disk and Byzantine faults into one simulator."""
 
     def __init__(
         self,
@@ -70,6 +70,7 @@ class FaultInjector:
             Behave: lambda action: self._each(action, _behave),
             Tell: lambda action: self._each(action, lambda host: liar.send(host, action.lie)),
         }
+        """The handler of each action type that the injector can perform."""
 
     def _hosts(self, nodes: NodeSelector) -> list[Host]:
         names = (nodes,) if isinstance(nodes, str) else nodes
@@ -106,7 +107,7 @@ class FaultInjector:
     def _calm(self, host: Host) -> None:
         self._medium.impairments.pop(host.index, None)
 
-    # --- a node's time --------------------------------------------------------------------------
+    # --- slowdowns, pauses and clocks -----------------------------------------------------------
 
     def _slow(self, action: Slow) -> None:
         for host in self._hosts(action.nodes):
@@ -132,9 +133,10 @@ class FaultInjector:
         simulator.sometimes("a node's clock stood until the true time was there", stands)
         simulator.schedule_wake(host, host.deadline)
 
-    # --- a node's disk --------------------------------------------------------------------------
+    # --- disks and results ----------------------------------------------------------------------
 
     def _roll_back(self, host: Host) -> None:
+        """Crash a node and replace its database with the last backup, or with an empty one."""
         if host.node is not None:
             self._simulator.kill(host.name)
         forgotten = set(packets_held_on(host.rows)).difference(packets_held_on(host.disk.backup))
@@ -150,7 +152,7 @@ class FaultInjector:
     # --- recovery ---------------------------------------------------------------------------------
 
     def recover(self) -> None:
-        """Every fault ends, and nodes that were started and are down are started again."""
+        """End all faults, and restart every node that was started before and is now down."""
         simulator = self._simulator
         self._medium.partitions.clear()
         self._medium.impairments.clear()

@@ -1,7 +1,7 @@
-"""Registry: every fault a swarm may draw, and how it is drawn.
+"""The faults that swarm testing (`meshsim swarm`) can choose, each with a random generator.
 
-A feature that brings a new way to fail adds its Fault here, its action in sim/scenario/actions.py,
-and its bug in tests/mutants.
+A feature that introduces a new failure mode adds a `Fault` here, an action to
+sim/scenario/actions.py, and a planted bug to tests/mutants.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ from sim.scenario.actions import (
 
 @dataclass(frozen=True, slots=True)
 class FaultScope:
-    """Where and when a swarm does harm: seconds after the start."""
+    """The nodes, links and time window in which random faults may be placed.
+
+    `begin_s` and `finish_s` are seconds after the start of the scenario.
+    """
 
     names: tuple[str, ...]
     edges: tuple[tuple[str, str], ...]
@@ -49,39 +52,44 @@ FaultGenerator: TypeAlias = Callable[[Random, FaultScope], list[Action]]
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """What may go wrong, and how it is drawn. What it waives is noted where it strikes."""
+    """A named kind of fault, with a function that generates random timeline actions for it.
+
+    The guarantees that a fault breaks are not listed here; the injector adds them to `Host.waived`
+    when the fault occurs.
+    """
 
     name: str
     draw: FaultGenerator
 
 
 def format_seconds(value: float) -> str:
+    """Format a number of seconds as a scenario duration with millisecond precision."""
     return f"{value:.3f}s"
 
 
-def _at(rng: Random, place: FaultScope) -> str:
-    return format_seconds(rng.uniform(place.begin_s, place.finish_s))
+def _at(rng: Random, scope: FaultScope) -> str:
+    return format_seconds(rng.uniform(scope.begin_s, scope.finish_s))
 
 
 def _for(rng: Random, least_s: float = 1.0, most_s: float = 20.0) -> str:
     return format_seconds(rng.uniform(least_s, most_s))
 
 
-def _some(rng: Random, place: FaultScope) -> tuple[str, ...]:
-    """One node or a few, seldom all."""
-    most = max(1, len(place.names) // 2)
-    return tuple(sorted(rng.sample(place.names, rng.randint(1, most))))
+def _some(rng: Random, scope: FaultScope) -> tuple[str, ...]:
+    """Choose between one node and half of all nodes at random."""
+    most = max(1, len(scope.names) // 2)
+    return tuple(sorted(rng.sample(scope.names, rng.randint(1, most))))
 
 
-def _one(rng: Random, place: FaultScope) -> tuple[str, ...]:
-    return (rng.choice(place.names),)
+def _one(rng: Random, scope: FaultScope) -> tuple[str, ...]:
+    return (rng.choice(scope.names),)
 
 
 def _disturb(**rates: Callable[[Random], Any]) -> FaultGenerator:
-    def draw(rng: Random, place: FaultScope) -> list[Action]:
+    def draw(rng: Random, scope: FaultScope) -> list[Action]:
         given = {field: rate(rng) for field, rate in rates.items()}
-        where = _some(rng, place)
-        at = _at(rng, place)
+        where = _some(rng, scope)
+        at = _at(rng, scope)
         lasting = _for(rng)
         return [Disturb(nodes=where, at=at, lasting=lasting, **given)]
 
@@ -96,128 +104,128 @@ def _delay(rng: Random) -> str:
     return f"{rng.randint(20, 900)}ms"
 
 
-def _pointing(rng: Random, place: FaultScope) -> list[Action]:
-    return [Cut(between=rng.choice(place.edges), at=_at(rng, place), lasting=_for(rng))]
+def _pointing(rng: Random, scope: FaultScope) -> list[Action]:
+    return [Cut(between=rng.choice(scope.edges), at=_at(rng, scope), lasting=_for(rng))]
 
 
-def _one_way(rng: Random, place: FaultScope) -> list[Action]:
-    ends = rng.choice(place.edges)
-    return [Cut(between=ends, one_way=True, at=_at(rng, place), lasting=_for(rng))]
+def _one_way(rng: Random, scope: FaultScope) -> list[Action]:
+    ends = rng.choice(scope.edges)
+    return [Cut(between=ends, one_way=True, at=_at(rng, scope), lasting=_for(rng))]
 
 
-def _flap(rng: Random, place: FaultScope) -> list[Action]:
-    """One link up and down, a few times in a row."""
-    ends = rng.choice(place.edges)
-    begin = rng.uniform(place.begin_s, place.finish_s)
+def _flap(rng: Random, scope: FaultScope) -> list[Action]:
+    """Generate a flapping link: two to six short cuts of one link at regular intervals."""
+    ends = rng.choice(scope.edges)
+    begin = rng.uniform(scope.begin_s, scope.finish_s)
     period = rng.uniform(0.5, 6.0)
     return [
         Cut(
-            between=ends, at=format_seconds(min(begin + k * period, place.finish_s)), lasting="0.4s"
+            between=ends, at=format_seconds(min(begin + k * period, scope.finish_s)), lasting="0.4s"
         )
         for k in range(rng.randint(2, 6))
     ]
 
 
-def _partition(rng: Random, place: FaultScope) -> list[Action]:
-    return [Partition(nodes=_some(rng, place), at=_at(rng, place), lasting=_for(rng))]
+def _partition(rng: Random, scope: FaultScope) -> list[Action]:
+    return [Partition(nodes=_some(rng, scope), at=_at(rng, scope), lasting=_for(rng))]
 
 
-def _asymmetric(rng: Random, place: FaultScope) -> list[Action]:
-    nodes = _some(rng, place)
-    return [Partition(nodes=nodes, one_way=True, at=_at(rng, place), lasting=_for(rng))]
+def _asymmetric(rng: Random, scope: FaultScope) -> list[Action]:
+    nodes = _some(rng, scope)
+    return [Partition(nodes=nodes, one_way=True, at=_at(rng, scope), lasting=_for(rng))]
 
 
-def _isolate(rng: Random, place: FaultScope) -> list[Action]:
-    return [Outage(nodes=_one(rng, place), at=_at(rng, place), lasting=_for(rng))]
+def _isolate(rng: Random, scope: FaultScope) -> list[Action]:
+    return [Outage(nodes=_one(rng, scope), at=_at(rng, scope), lasting=_for(rng))]
 
 
-def _brief_outage(rng: Random, place: FaultScope) -> list[Action]:
-    nodes = (rng.choice(place.names),)
-    return [Outage(nodes=nodes, at=_at(rng, place), lasting=_for(rng, 5.0))]
+def _brief_outage(rng: Random, scope: FaultScope) -> list[Action]:
+    nodes = (rng.choice(scope.names),)
+    return [Outage(nodes=nodes, at=_at(rng, scope), lasting=_for(rng, 5.0))]
 
 
-def _several_die(rng: Random, place: FaultScope) -> list[Action]:
-    return [Kill(nodes=_some(rng, place), at=_at(rng, place), lasting=_for(rng))]
+def _several_die(rng: Random, scope: FaultScope) -> list[Action]:
+    return [Kill(nodes=_some(rng, scope), at=_at(rng, scope), lasting=_for(rng))]
 
 
-def _crash(rng: Random, place: FaultScope) -> list[Action]:
+def _crash(rng: Random, scope: FaultScope) -> list[Action]:
     torn = rng.random() < 0.7
-    return [Kill(nodes=_one(rng, place), torn=torn, at=_at(rng, place), lasting=_for(rng))]
+    return [Kill(nodes=_one(rng, scope), torn=torn, at=_at(rng, scope), lasting=_for(rng))]
 
 
-def _holder(rng: Random, place: FaultScope) -> list[Action]:
-    return [Kill(nodes="holder", at=_at(rng, place))]
+def _holder(rng: Random, scope: FaultScope) -> list[Action]:
+    return [Kill(nodes="holder", at=_at(rng, scope))]
 
 
-def _crash_again(rng: Random, place: FaultScope) -> list[Action]:
-    """Killed, and killed again while it recovers."""
-    node = _one(rng, place)
-    begin = rng.uniform(place.begin_s, place.finish_s - 3.0)
+def _crash_during_recovery(rng: Random, scope: FaultScope) -> list[Action]:
+    """Generate two crashes of one node, the second at or shortly after its restart."""
+    node = _one(rng, scope)
+    begin = rng.uniform(scope.begin_s, scope.finish_s - 3.0)
     back = rng.uniform(0.5, 2.0)
-    soon = min(begin + back + rng.choice((0.0, 0.001, 0.02, 0.3)), place.finish_s)
+    soon = min(begin + back + rng.choice((0.0, 0.001, 0.02, 0.3)), scope.finish_s)
     return [
         Kill(nodes=node, torn=True, at=format_seconds(begin), lasting=format_seconds(back)),
         Kill(nodes=node, torn=True, at=format_seconds(soon), lasting=_for(rng)),
     ]
 
 
-def _pause(rng: Random, place: FaultScope) -> list[Action]:
-    return [Pause(nodes=_one(rng, place), at=_at(rng, place), lasting=_for(rng))]
+def _pause(rng: Random, scope: FaultScope) -> list[Action]:
+    return [Pause(nodes=_one(rng, scope), at=_at(rng, scope), lasting=_for(rng))]
 
 
-def _slow(rng: Random, place: FaultScope) -> list[Action]:
+def _slow(rng: Random, scope: FaultScope) -> list[Action]:
     lag = f"{rng.randint(5, 1_500)}ms"
     speed = round(rng.uniform(0.1, 1.0), 2)
-    nodes = _some(rng, place)
-    return [Slow(nodes=nodes, lag=lag, speed=speed, at=_at(rng, place), lasting=_for(rng))]
+    nodes = _some(rng, scope)
+    return [Slow(nodes=nodes, lag=lag, speed=speed, at=_at(rng, scope), lasting=_for(rng))]
 
 
-def _skew(rng: Random, place: FaultScope) -> list[Action]:
+def _skew(rng: Random, scope: FaultScope) -> list[Action]:
     by = rng.choice(("5s", "-5s"))
-    return [Skew(nodes=_some(rng, place), by=by, at=_at(rng, place))]
+    return [Skew(nodes=_some(rng, scope), by=by, at=_at(rng, scope))]
 
 
-def _drift(rng: Random, place: FaultScope) -> list[Action]:
+def _drift(rng: Random, scope: FaultScope) -> list[Action]:
     ppm = rng.choice((-1, 1)) * rng.randint(50, 20_000)
-    return [Skew(nodes=_some(rng, place), by="0s", drift_ppm=ppm, at=_at(rng, place))]
+    return [Skew(nodes=_some(rng, scope), by="0s", drift_ppm=ppm, at=_at(rng, scope))]
 
 
-def _step(rng: Random, place: FaultScope) -> list[Action]:
-    """A clock that is set, and set back."""
+def _step(rng: Random, scope: FaultScope) -> list[Action]:
+    """Generate a clock step of up to 30 s in either direction, which is undone later."""
     by = format_seconds(rng.uniform(0.1, 30.0))
     back = rng.random() < 0.5
     by = f"-{by}" if back else by
-    return [Skew(nodes=_one(rng, place), by=by, at=_at(rng, place), lasting=_for(rng))]
+    return [Skew(nodes=_one(rng, scope), by=by, at=_at(rng, scope), lasting=_for(rng))]
 
 
-def _eio(rng: Random, place: FaultScope) -> list[Action]:
-    return [FailCommit(nodes=_one(rng, place), at=_at(rng, place))]
+def _eio(rng: Random, scope: FaultScope) -> list[Action]:
+    return [FailCommit(nodes=_one(rng, scope), at=_at(rng, scope))]
 
 
-def _enospc(rng: Random, place: FaultScope) -> list[Action]:
-    return [FillDisk(nodes=_one(rng, place), at=_at(rng, place), lasting=_for(rng))]
+def _enospc(rng: Random, scope: FaultScope) -> list[Action]:
+    return [FillDisk(nodes=_one(rng, scope), at=_at(rng, scope), lasting=_for(rng))]
 
 
-def _rollback(rng: Random, place: FaultScope) -> list[Action]:
-    node = _one(rng, place)
-    copied, gone = sorted(rng.uniform(place.begin_s, place.finish_s) for _ in range(2))
-    # With nothing to go back to it would forget its standing links, which only a person can renew.
+def _rollback(rng: Random, scope: FaultScope) -> list[Action]:
+    node = _one(rng, scope)
+    copied, restored = sorted(rng.uniform(scope.begin_s, scope.finish_s) for _ in range(2))
+    # Without a backup the node would forget its standing links, which only a person can restore.
     return [
         Backup(nodes=node, at=format_seconds(copied)),
-        Rollback(nodes=node, at=format_seconds(gone), lasting=_for(rng, 0.5, 5.0)),
+        Rollback(nodes=node, at=format_seconds(restored), lasting=_for(rng, 0.5, 5.0)),
     ]
 
 
-def _black_hole(rng: Random, place: FaultScope) -> list[Action]:
-    return [Swallow(nodes=_one(rng, place), at=_at(rng, place), lasting=_for(rng))]
+def _black_hole(rng: Random, scope: FaultScope) -> list[Action]:
+    return [Swallow(nodes=_one(rng, scope), at=_at(rng, scope), lasting=_for(rng))]
 
 
-def _wrong(rng: Random, place: FaultScope) -> list[Action]:
-    return [Falsify(nodes=_one(rng, place), at=_at(rng, place), lasting=_for(rng))]
+def _wrong(rng: Random, scope: FaultScope) -> list[Action]:
+    return [Falsify(nodes=_one(rng, scope), at=_at(rng, scope), lasting=_for(rng))]
 
 
 def _lie(lie: RecordLie | CredentialLie | IdentityLie) -> FaultGenerator:
-    return lambda rng, place: [Tell(nodes=_one(rng, place), lie=lie, at=_at(rng, place))]
+    return lambda rng, scope: [Tell(nodes=_one(rng, scope), lie=lie, at=_at(rng, scope))]
 
 
 FAULTS: dict[str, Fault] = {
@@ -245,7 +253,7 @@ FAULTS: dict[str, Fault] = {
         Fault("several die", _several_die),
         Fault("crash", _crash),
         Fault("crash of a holder", _holder),
-        Fault("crash during recovery", _crash_again),
+        Fault("crash during recovery", _crash_during_recovery),
         Fault("pause", _pause),
         Fault("slow node", _slow),
         Fault("skew of 5 s", _skew),
@@ -259,15 +267,18 @@ FAULTS: dict[str, Fault] = {
         *(Fault(f"{lie} record", _lie(lie)) for lie in get_args(RecordLie)),
     )
 }
+"""The faults that can be injected into any mesh, by name."""
 
 CREDENTIAL_LIES: dict[str, Fault] = {
-    f"{treason} word": Fault(f"{treason} word", _lie(treason))
-    for treason in get_args(CredentialLie)
+    f"{lie} word": Fault(f"{lie} word", _lie(lie)) for lie in get_args(CredentialLie)
 }
-"""What can be done only where there are operators: drawn apart."""
+"""Byzantine faults that involve certificates, by name.
+
+They need a mesh with operators, so the fuzzer samples them separately from `FAULTS`.
+"""
 
 IDENTITY_LIES: dict[str, Fault] = {
     "forged packet": Fault("forged packet", _lie("impostor")),
     "two tongues": Fault("two tongues", _lie("two-tongued")),
 }
-"""Drawn apart too."""
+"""Byzantine faults that spoof an identity, by name; sampled separately from `FAULTS`."""

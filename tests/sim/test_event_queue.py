@@ -1,4 +1,4 @@
-"""Two queues, one order: by instant, then by sequence of pushing; and so one trace."""
+"""Tests that both event queues order entries by time and insertion, and give the same trace."""
 
 from __future__ import annotations
 
@@ -14,6 +14,8 @@ from protocols.types import SECOND
 from sim.engine.event_queue import BUCKET_BITS, CalendarQueue, EventQueue, HeapQueue
 
 WIDTH = 1 << BUCKET_BITS
+"""The width of a calendar bucket, in nanoseconds."""
+
 AHEAD = st.one_of(
     st.just(0),
     st.integers(0, 3),
@@ -21,14 +23,20 @@ AHEAD = st.one_of(
     st.integers(-2, 2).map(lambda by: max(0, WIDTH + by)),
     st.integers(0, 1_000 * WIDTH),
 )
-"""How far ahead of the present something is pushed: at it, in its bucket, at an edge, far off."""
+"""A strategy for the delay of an entry: zero, tiny, a few buckets, a bucket edge, or far ahead."""
 
 PLANS = st.lists(st.tuples(AHEAD, st.lists(AHEAD, max_size=4)), max_size=30)
+"""A strategy for initial entries, each with the delays of further entries to push later."""
+
 STOPS = st.lists(AHEAD, max_size=6)
+"""A strategy for the intervals after which the run is interrupted."""
 
 
 def order(queue: EventQueue, plan: list[tuple[int, list[int]]], stops: list[int]) -> list[object]:
-    """All that comes out: each entry pushes others when its turn comes, and the run is cut up."""
+    """Run a plan on a queue, and return the popped entries and the queue length at each stop.
+
+    Popped entries push further entries, as the events of a simulation do.
+    """
     out: list[object] = []
     now = 0
     waiting = [more for _, more in plan]
@@ -53,9 +61,9 @@ def order(queue: EventQueue, plan: list[tuple[int, list[int]]], stops: list[int]
 def test_both_queues_give_the_same_order(
     plan: list[tuple[int, list[int]]], stops: list[int]
 ) -> None:
-    said = order(HeapQueue(), plan, stops)
-    assert order(CalendarQueue(), plan, stops) == said
-    entries = [entry for entry in said if isinstance(entry, tuple)]
+    seen = order(HeapQueue(), plan, stops)
+    assert order(CalendarQueue(), plan, stops) == seen
+    entries = [entry for entry in seen if isinstance(entry, tuple)]
     assert entries == sorted(entries)
 
 
@@ -63,21 +71,23 @@ def test_both_queues_give_the_same_order(
 def test_what_is_pushed_at_the_present_instant_comes_behind_what_stands_there(
     kind: Callable[[], EventQueue],
 ) -> None:
-    queue, said = kind(), []
-    queue.push(5, said.append, ("first",))
-    queue.push(5, said.append, ("second",))
+    queue = kind()
+    seen: list[str] = []
+    queue.push(5, seen.append, ("first",))
+    queue.push(5, seen.append, ("second",))
     for _, _, action, arguments in queue.pop_until(5):
         action(*arguments)
-        if len(said) < 3:
-            queue.push(5, said.append, (f"after {said[-1]}",))
-    assert said == ["first", "second", "after first", "after second"]
+        if len(seen) < 3:
+            queue.push(5, seen.append, (f"after {seen[-1]}",))
+    assert seen == ["first", "second", "after first", "after second"]
     assert len(queue) == 0
 
 
 def test_the_trace_does_not_depend_on_the_queue() -> None:
-    said = set()
+    seen = set()
     for kind in (HeapQueue, CalendarQueue):
-        small, large = busy(7, kind()), iridium(3, queue=kind())
+        small = busy(7, kind())
+        large = iridium(3, queue=kind())
         large.run_for(2 * SECOND)
-        said.add((small.trace.hash, small.events, large.trace.hash, large.events))
-    assert len(said) == 1
+        seen.add((small.trace.hash, small.events, large.trace.hash, large.events))
+    assert len(seen) == 1

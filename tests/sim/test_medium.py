@@ -1,3 +1,5 @@
+"""Tests of the simulated medium: frame timing, queueing, loss, contact ends and partitions."""
+
 from __future__ import annotations
 
 from itertools import pairwise
@@ -19,32 +21,32 @@ def cable(loss: float = 0.0, seed: int = 1) -> tuple[Medium, Link]:
 
 def test_a_frame_takes_its_transmission_and_the_light_time():
     medium, link = cable()
-    ride = medium.transmit(link, 0, 996, START)
+    sent = medium.transmit(link, 0, 996, START)
     transmission = 1_000 * 8 * SECOND // int(CABLE_RATE_BPS)
-    assert ride == Transmission(START, START + transmission + LIGHT)
+    assert sent == Transmission(START, START + transmission + LIGHT)
 
 
 def test_frames_of_one_way_queue_and_the_other_way_is_free():
     medium, link = cable()
-    rides = [medium.transmit(link, 0, 1_000_000, START) for _ in range(3)]
+    transmissions = [medium.transmit(link, 0, 1_000_000, START) for _ in range(3)]
     back = medium.transmit(link, 1, 1_000_000, START)
-    assert all(isinstance(ride, Transmission) for ride in rides)
-    assert all(b.depart == a.arrive - LIGHT for a, b in pairwise(rides))
-    assert back == rides[0]
+    assert all(isinstance(sent, Transmission) for sent in transmissions)
+    assert all(b.depart == a.arrive - LIGHT for a, b in pairwise(transmissions))
+    assert back == transmissions[0]
 
 
 def test_a_full_outbox_refuses():
     medium, link = cable()
     half = OUTBOX_BYTES_MAX // 2 - 8
-    said = [medium.transmit(link, 0, half, START) for _ in range(3)]
-    assert [type(one) for one in said] == [Transmission, Transmission, str]
-    assert said[2] == "outbox-full"
+    results = [medium.transmit(link, 0, half, START) for _ in range(3)]
+    assert [type(one) for one in results] == [Transmission, Transmission, str]
+    assert results[2] == "outbox-full"
     assert isinstance(medium.transmit(link, 0, half, START + SECOND), Transmission)
 
 
 def test_a_frame_never_passes_another_while_light_time_falls():
     def light(a: int, b: int, at: int) -> int:
-        return LIGHT - (at - START) // 2  # absurdly fast, to make it happen
+        return LIGHT - (at - START) // 2  # unrealistically fast, to provoke reordering
 
     plan = plan_from_contacts(["satellite"] * 2, [(0, 1, START, START + SECOND)], light)
     medium = Medium(1, plan, 0.0)
@@ -53,8 +55,8 @@ def test_a_frame_never_passes_another_while_light_time_falls():
     path = medium.channel_between(0, 1, START)
     assert path is not None
     link = Link(LinkId(1), (0, 1), path)
-    rides = [medium.transmit(link, 0, 10, START + k) for k in (0, 1_000, 2_000)]
-    arrivals = [ride.arrive for ride in rides if isinstance(ride, Transmission)]
+    transmissions = [medium.transmit(link, 0, 10, START + k) for k in (0, 1_000, 2_000)]
+    arrivals = [sent.arrive for sent in transmissions if isinstance(sent, Transmission)]
     assert arrivals == sorted(arrivals)
     assert len(arrivals) == 3
 

@@ -1,4 +1,4 @@
-"""A recorded life, lived again, has the same effects; where it has not, the place is named."""
+"""Tests that a replay reproduces the recorded effects, and locates the first difference if not."""
 
 from __future__ import annotations
 
@@ -35,13 +35,19 @@ from sim.replay import Divergence, ReplayResult
 from sim.replay import replay_recording as replayed
 
 CITIES = ("London", "Sydney")
+"""The ground stations of the recorded mesh."""
+
 CITIES_AT = 24
-"""London's number among the sites."""
-SENT_AT, ENDS_AT = 6 * SECOND, 14 * SECOND
+"""London's index among the sites of the contact plan."""
+SENT_AT = 6 * SECOND
+"""Time after the start at which the first pings and the job are sent."""
+
+ENDS_AT = 14 * SECOND
+"""Time after the start at which the recording ends."""
 
 
 async def record_mesh(clock: SimClock, folder: Path) -> None:
-    """Record a small mesh of whole daemons: links, pings, gossip, a job."""
+    """Record a small mesh of daemons while they link up, gossip, ping and run a job."""
     sky = sky_from_preset("S:1400:86.4:24/3/1", [find_city(name) for name in CITIES])
     start = parse_time("2026-01-01T00:58:00Z")
     plan = build_plan(sky, policy_for(sky), start, start + 10 * MINUTE)
@@ -71,13 +77,15 @@ async def record_mesh(clock: SimClock, folder: Path) -> None:
 
 def ping_all(source: Daemon, fleet: DaemonFleet, named: str) -> None:
     for number, daemon in enumerate(fleet.daemons.values()):
-        packet, to = PacketId(f"{named}{number}"), daemon.identity.node_id
+        packet = PacketId(f"{named}{number}")
+        to = daemon.identity.node_id
         source.driver.post(PayloadOffered(packet, to, "ping", b"hi", MINUTE))
 
 
 @pytest.fixture(scope="module")
 def recordings(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
-    folder, clock = tmp_path_factory.mktemp("recordings"), SimClock(5)
+    folder = tmp_path_factory.mktemp("recordings")
+    clock = SimClock(5)
     trio.run(record_mesh, clock, folder, clock=clock)
     return {path.stem: path.read_bytes() for path in sorted(folder.glob("*.rec"))}
 
@@ -109,20 +117,22 @@ def test_every_node_of_a_mesh_replays_the_same(recordings: dict[str, bytes]) -> 
 
 
 def rewritten(data: bytes, number: int, **changes: object) -> bytes:
-    """The recording with its `number`th event changed, ten entries a block."""
-    entries, events = list(read(data)), 0
+    """Return the recording with fields of event `number` changed, in blocks of ten entries."""
+    entries = list(read(data))
+    events = 0
     for place, entry in enumerate(entries):
         if isinstance(entry, RecordedEvent):
             events += 1
             if events == number:
                 entries[place] = msgspec.structs.replace(entry, **changes)
-    packer, frames = BlockWriter(), [frame_entry(entry) for entry in entries]
+    packer = BlockWriter()
+    frames = [frame_entry(entry) for entry in entries]
     blocks = (b"".join(frames[n : n + 10]) for n in range(0, len(frames), 10))
     return MAGIC + b"".join(map(packer.block, blocks))
 
 
 def first(data: bytes, holds: Callable[[RecordedEvent], object]) -> tuple[int, RecordedEvent]:
-    """The first event of which it holds, and its number."""
+    """Return the number and the entry of the first event that satisfies `holds`."""
     return next((n, e) for n, e in enumerate(events_in(data), 1) if holds(e))
 
 
@@ -133,13 +143,13 @@ def difference_of(data: bytes) -> Divergence:
     return verdict.difference
 
 
-# --- another machine ----------------------------------------------------------------------------
+# --- changed node logic -------------------------------------------------------------------------
 
 
 def test_another_machine_is_found_at_its_event(
     london: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """An echo that answers in other words: London, too, pings itself."""
+    """A changed ping reply is detected at the event in which London pings itself."""
     handle = Echo.handle
 
     def louder(self: Echo, event: Event, now: Instant) -> list[Effect]:
@@ -167,16 +177,18 @@ def test_a_machine_that_fails_is_found_at_its_event(
     monkeypatch.setattr(JobCoordinator, "submit", broken)
     found = difference_of(london)
     assert (found.number, found.at, found.effect) == (number, finished.at, 0)
-    assert found.replayed == "it fails: AssertionError: no such shard"
+    assert found.replayed == "the node fails: AssertionError: no such shard"
 
 
 def test_a_failure_on_record_is_a_failure_again(
     london: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A daemon that died of its own fault: the last event of its recording has no effects."""
+    """If a daemon crashed, its last event has no effects, and a faithful replay crashes
+    there too.
+    """
     number, _ = first(london, lambda e: e.kind == "JobSubmitted")
     died = rewritten(london, number, effects=None)
-    assert difference_of(died).recorded == "it fails"
+    assert difference_of(died).recorded == "the node fails"
 
     def broken(*_: object) -> None:
         raise AssertionError("no such shard")
@@ -193,10 +205,10 @@ def test_a_machine_that_wakes_at_another_time_is_found(
     number, woke = first(london, lambda e: e.kind == "Woke")
     found = difference_of(london)
     assert (found.number, found.at) == (number, woke.at)
-    assert found.recorded == "it wanted to be woken"
+    assert found.recorded == "the node's timer fires"
 
 
-# --- another recording --------------------------------------------------------------------------
+# --- changed recordings -------------------------------------------------------------------------
 
 
 def test_a_frame_changed_by_one_bit_is_found_at_its_event(london: bytes) -> None:
@@ -224,13 +236,13 @@ def test_an_effect_changed_on_record_is_found_with_its_kind(london: bytes) -> No
 
 def test_a_signature_of_other_bytes_is_found_at_its_event(london: bytes) -> None:
     number, event = first(london, lambda e: e.proofs)
-    for proofs, says in (
-        ((bytes(32), *event.proofs[1:]), "it signs other bytes"),
-        ((), "it signs what was not signed"),
-        ((*event.proofs, bytes(32)), "it leaves unsigned what was signed"),
+    for proofs, message in (
+        ((bytes(32), *event.proofs[1:]), "the node signs a different message"),
+        ((), "the node makes a signature that was not recorded"),
+        ((*event.proofs, bytes(32)), "the node omits a recorded signature or MAC"),
     ):
         found = difference_of(rewritten(london, number, proofs=proofs))
-        assert (found.number, found.replayed) == (number, says)
+        assert (found.number, found.replayed) == (number, message)
 
 
 def test_another_seed_is_found(london: bytes) -> None:
@@ -243,12 +255,12 @@ def test_another_seed_is_found(london: bytes) -> None:
 def test_cut_anywhere_it_replays_up_to_the_cut(london: bytes) -> None:
     whole = rewritten(london, 0)
     counts = []
-    for length in range(len(whole) * 17 // 20, len(whole), 97):  # the plan comes first
+    for length in range(len(whole) * 17 // 20, len(whole), 97):  # cut after the large plan
         verdict = verdict_of(whole[:length])
         assert (verdict.same, verdict.ended) == (True, "cut")
         counts.append(verdict.events)
     assert counts == sorted(counts)
-    assert 0 < counts[0] < counts[-1] <= len(events_in(london))  # all, where the end alone is cut
+    assert 0 < counts[0] < counts[-1] <= len(events_in(london))  # equal if only the end is cut
 
 
 def test_damage_is_refused_and_says_how_far_it_replays(london: bytes) -> None:
@@ -273,10 +285,10 @@ def test_the_command_tells_same_from_different_from_unreadable(
     Path(other).write_bytes(rewritten(london, number, effects=()))
     ran = run(same)
     assert (ran.exit_code, "same effects" in ran.stdout) == (0, True)
-    told = run(same, other)
-    assert told.exit_code == 1
-    assert f"differs at event {number}, effect 1" in told.stdout
-    assert "recorded  nothing more" in told.stdout
+    different = run(same, other)
+    assert different.exit_code == 1
+    assert f"differs at event {number}, effect 1" in different.stdout
+    assert "recorded  nothing more" in different.stdout
     facts = json.loads(run(other, "--json").stdout)
     assert (facts["same"], facts["difference"]["number"]) == (False, number)
     unread = run(none)

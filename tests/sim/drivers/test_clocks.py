@@ -1,4 +1,4 @@
-"""Simulated time for trio: it stands while anything works, and never runs ahead or in circles."""
+"""Tests that `SimClock` is exact and deterministic, and does not advance while work is running."""
 
 from __future__ import annotations
 
@@ -22,6 +22,7 @@ from protocols.types import HOUR, MILLISECOND, SECOND
 from sim.drivers.clocks import SECONDS_MAX, SimClock, SimMissionClock, _start_thread
 
 EPOCH = 1_767_225_480 * SECOND + 123_456_789
+"""A mission start time that is deliberately not a whole number of seconds."""
 
 
 async def test_an_hour_takes_no_time(sim_clock: SimClock) -> None:
@@ -31,7 +32,7 @@ async def test_an_hour_takes_no_time(sim_clock: SimClock) -> None:
 
 
 async def test_time_stands_while_a_thread_is_out(sim_clock: SimClock) -> None:
-    """Also under a limiter of its own, as the store's is."""
+    """Time is frozen during a thread call, even with a custom limiter such as the store uses."""
     beats = 0
 
     async def beat() -> None:
@@ -43,7 +44,8 @@ async def test_time_stands_while_a_thread_is_out(sim_clock: SimClock) -> None:
     async with trio.open_nursery() as nursery:
         nursery.start_soon(beat)
         for limiter in (None, trio.CapacityLimiter(1)):
-            before, beats = sim_clock.now_ns, 0
+            before = sim_clock.now_ns
+            beats = 0
             await trio.to_thread.run_sync(time.sleep, 0.05, limiter=limiter)
             assert (beats, sim_clock.now_ns) == (0, before)
         await trio.sleep(0.0105)
@@ -52,7 +54,9 @@ async def test_time_stands_while_a_thread_is_out(sim_clock: SimClock) -> None:
 
 
 async def test_threads_come_back_in_the_order_in_which_they_went(sim_clock: SimClock) -> None:
-    """Whichever is faster. The conformance test of the thread starter that is put in trio."""
+    """Threads finish in start order whatever their speed, so trio uses the patched thread
+    starter.
+    """
     begun: list[float] = []
     ended: list[float] = []
 
@@ -69,7 +73,9 @@ async def test_threads_come_back_in_the_order_in_which_they_went(sim_clock: SimC
 
 
 def test_a_thread_may_ask_the_loop() -> None:
-    """It is waited for in vain, then let run beside the loop, with time still held."""
+    """A thread that calls into the loop continues after the wait times out, with time
+    still frozen.
+    """
     clock = SimClock(patience_s=0.05)
 
     def ask() -> int:
@@ -99,10 +105,11 @@ async def test_time_stands_while_a_process_works(sim_clock: SimClock) -> None:
 
 
 def test_when_a_process_answers_moves_no_simulated_task() -> None:
-    """Early, late, or in the midst: the order of all else belongs to the seed and the instant."""
+    """The order of simulated tasks does not depend on when a real process replies."""
 
     def order(real_s: float) -> list[int]:
-        clock, steps = SimClock(7), list[int]()
+        clock = SimClock(7)
+        steps: list[int] = []
         ours, theirs = socket.socketpair()
 
         async def answered() -> None:
@@ -178,7 +185,7 @@ async def test_two_tasks_sleep_to_one_instant(sim_clock: SimClock) -> None:
     async with trio.open_nursery() as nursery:
         for _ in range(2):
             nursery.start_soon(sleep, 0.3)
-        nursery.start_soon(sleep, 0.1 + 0.2)  # one float later: the same nanosecond
+        nursery.start_soon(sleep, 0.1 + 0.2)  # the next float, but the same nanosecond
     assert woke == [300 * MILLISECOND] * 3
 
 
@@ -199,7 +206,7 @@ async def test_an_instant_has_settled_when_nothing_more_happens_at_it(
         await trio.sleep(1)
         await sim_clock.settle()
         assert (done, sim_clock.now_ns) == (["work"], SECOND)
-    await sim_clock.settle()  # with nothing ahead, too
+    await sim_clock.settle()  # also returns when nothing is scheduled
 
 
 async def test_a_test_may_wait_for_all_to_be_blocked(sim_clock: SimClock) -> None:
@@ -211,7 +218,7 @@ async def test_a_test_may_wait_for_all_to_be_blocked(sim_clock: SimClock) -> Non
 
 
 def test_without_anything_ahead_it_waits_for_the_world() -> None:
-    """A deadline of infinity is no instant to go to: a pipe may still have news."""
+    """The loop waits for real I/O if no deadline is pending, instead of jumping to infinity."""
     read_end, write_end = os.pipe()
 
     async def main() -> bytes:
@@ -226,19 +233,20 @@ def test_without_anything_ahead_it_waits_for_the_world() -> None:
 
 
 INSTANTS = st.integers(1, int(SECONDS_MAX) * SECOND - 1)
+"""A strategy for any time, in nanoseconds, within the clock's supported range."""
 
 
 @settings(max_examples=60)
 @given(instants=st.lists(INSTANTS, min_size=1, max_size=8), odd=st.floats(1e-12, 1e3))
 def test_a_sleep_to_an_instant_ends_exactly_at_it(instants: list[int], odd: float) -> None:
-    """Whatever the floats between: no wake-up early, none late, and none for ever."""
+    """Float rounding never makes a sleep end early or late, or need a second attempt."""
     clock = SimClock()
     mission = SimMissionClock(clock, EPOCH)
     steps = 0
 
     async def follow(instant: int) -> None:
         nonlocal steps
-        while mission.now() < instant:  # as meshd/daemon/driver.py rests
+        while mission.now() < instant:  # the sleep loop of meshd/daemon/driver.py
             steps += 1
             await trio.sleep(mission.real_seconds_until(instant))
         assert mission.now() == instant
@@ -258,7 +266,7 @@ def test_a_sleep_to_an_instant_ends_exactly_at_it(instants: list[int], odd: floa
 
 
 async def test_a_chain_of_twenty_thousand_sleeps_does_not_drift(sim_clock: SimClock) -> None:
-    """Each sleep rounds up a hair: the hairs must not add up."""
+    """Each sleep is rounded up slightly, and these errors must not accumulate."""
     mission = SimMissionClock(sim_clock, EPOCH)
     for number in range(1, 20_001):
         instant = EPOCH + number * 333_333_337
@@ -273,11 +281,11 @@ async def test_time_has_an_end_that_is_told(sim_clock: SimClock) -> None:
     assert refused.value.code == "simulated-time-over"
 
 
-# --- ties ---------------------------------------------------------------------------------------
+# --- task order ---------------------------------------------------------------------------------
 
 
 async def _race(order: list[int], warm_up: int) -> None:
-    """Many tasks ready at once, at one instant, after a prelude that draws on the scheduler."""
+    """Wake 20 tasks at one instant, after `warm_up` other tasks have been scheduled."""
 
     async def enter(number: int, at_s: float) -> None:
         await trio.sleep_until(at_s)
@@ -301,7 +309,9 @@ def _raced(seed: int, warm_up: int = 0) -> list[int]:
 
 
 def test_ties_are_broken_by_seed_and_instant_alone() -> None:
-    """The conformance test of trio's private switch: a new trio may not heed it."""
+    """Task order depends only on the seed and the time; this detects a trio that ignores
+    our patch.
+    """
     assert _raced(1) == _raced(1) != sorted(_raced(1))
     assert _raced(1) != _raced(2)
     assert _raced(1) == _raced(1, warm_up=7)

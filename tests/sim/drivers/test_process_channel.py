@@ -1,4 +1,4 @@
-"""The protocol between the controller of a real run and its daemon processes."""
+"""Tests of the pipe protocol between the `real` driver's controller and its daemon processes."""
 
 from __future__ import annotations
 
@@ -20,7 +20,11 @@ from sim.drivers.process_channel import (
     ToProcess,
 )
 
-A, B = NodeId("a"), NodeId("b")
+A = NodeId("a")
+"""The id of the node that sends the test messages."""
+
+B = NodeId("b")
+"""The id of the node to which the test messages are addressed."""
 
 
 def test_every_command_has_a_type_of_reply() -> None:

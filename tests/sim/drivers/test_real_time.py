@@ -1,4 +1,4 @@
-"""The real driver: daemons in processes on loopback, one controller, nothing left behind."""
+"""Tests of the `real` driver: parity, faults, errors, and cleanup of processes and folders."""
 
 from __future__ import annotations
 
@@ -44,13 +44,13 @@ from sim.scenario.topology import build_topology
 from tests import patience
 
 WITHIN_S = 60.0
-"""Far beyond what anything here takes, on a computer that has other things to do."""
+"""Timeout for waits in these tests, generous enough for a heavily loaded computer."""
 
 
 @pytest.fixture(autouse=True)
 def homes(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """Where runs have their folders; a test finds it as empty as it left it."""
-    short = Path(tempfile.mkdtemp(prefix="mr-"))  # a socket's path holds 107 characters
+    """Give runs a private temporary folder, so that a test can check that they leave it empty."""
+    short = Path(tempfile.mkdtemp(prefix="mr-"))  # socket paths are limited to 107 bytes
     monkeypatch.setattr(tempfile, "tempdir", str(short))
     monkeypatch.setenv("TMPDIR", str(short))
     yield short
@@ -58,33 +58,33 @@ def homes(monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
 
 
 def scenario(duration: str, *timeline: Action, **changes: Any) -> Scenario:
-    """Three nodes in a row: a planned contact, then a cable."""
+    """Return a scenario of three nodes in a line: a and b have a contact, b and c a cable."""
     given: dict[str, Any] = {
         "members": ("a", "b", "c"),
         "contacts": (ContactWindow(("a", "b")),),
         "cables": (Cable(("b", "c"), "20ms"),),
         "contact_light": "20ms",
     }
-    words = dict.fromkeys(("name", "question", "method", "expectation"), "row")
-    return Scenario(duration=duration, timeline=timeline, **{**given, **changes}, **words)
+    fields = dict.fromkeys(("name", "question", "method", "expectation"), "row")
+    return Scenario(duration=duration, timeline=timeline, **{**given, **changes}, **fields)
 
 
-def carried(
+def run_real(
     asked: Scenario, do: Callable[[RealMesh, ScenarioRunner], Awaitable[Any]], **how: Any
 ) -> Outcome:
-    """The outcome of a scenario, after something was done beside its timeline."""
+    """Run a scenario under the `real` driver, calling `do` first, and return the outcome."""
     setting = build_topology(asked, Path())
 
     async def body(mesh: Any) -> Outcome:
-        player = ScenarioRunner(asked, setting, mesh)
-        await do(mesh, player)
-        return await player.run_to_end()
+        runner = ScenarioRunner(asked, setting, mesh)
+        await do(mesh, runner)
+        return await runner.run_to_end()
 
     return real_time.run_mesh(asked, setting, 1, body, **how)
 
 
-async def nothing(mesh: RealMesh, player: ScenarioRunner) -> None:
-    """The timeline is all."""
+async def nothing(mesh: RealMesh, runner: ScenarioRunner) -> None:
+    """Do nothing, so that only the scenario's timeline runs."""
 
 
 def codes(outcome: Outcome) -> list[str]:
@@ -117,7 +117,7 @@ def test_partition_outage_and_restart_at_five_times_the_speed(homes: Path) -> No
         "140s",
         *sends(8),
         Partition(nodes="a", at="10s"),
-        *sends(18),  # what is held expires at 21 s, long before the mesh is whole again
+        *sends(18),  # these packets expire at 21 s, long before the partition heals
         Heal(at="40s"),
         *sends(70),
         Outage(nodes="c", at="72s"),
@@ -128,15 +128,15 @@ def test_partition_outage_and_restart_at_five_times_the_speed(homes: Path) -> No
         Restart(nodes="b", at="113s"),
         *sends(138),
     )
-    outcome = carried(asked, nothing, processes=2, speed=5.0)
+    outcome = run_real(asked, nothing, processes=2, speed=5.0)
     arrived = [code == "" for code in codes(outcome)]
     assert arrived == [True, True, False, False, True, True, True, False, True, True, True, True]
     assert all(code for code, there in zip(codes(outcome), arrived, strict=True) if not there)
     assert outcome.finish - outcome.start >= 140 * SECOND
     links = {s.at: s.value for s in outcome.samples if s.metric == "links_up"}
     up = [links[at] for at in sorted(links)]
-    assert up[12:14] == [1, 1]  # nobody is told of a cut
-    assert up[30:40] == [0] * 10  # two beats of 5 s, and as much again for a busy computer
+    assert up[12:14] == [1, 1]  # nodes are not notified of a partition
+    assert up[30:40] == [0] * 10  # two 5 s heartbeats, doubled to allow for a busy computer
     assert up[70] == 1
     assert list(homes.iterdir()) == []
 
@@ -145,57 +145,57 @@ def test_partition_outage_and_restart_at_five_times_the_speed(homes: Path) -> No
 def test_a_process_that_dies_is_named_and_nothing_is_left(homes: Path) -> None:
     found: list[int] = []
 
-    async def strike(mesh: RealMesh, player: ScenarioRunner) -> None:
-        await player.run_until(mesh.start + SECOND)
+    async def strike(mesh: RealMesh, runner: ScenarioRunner) -> None:
+        await runner.run_until(mesh.start + SECOND)
         found.extend(host.process.pid for host in mesh.groups)  # type: ignore[attr-defined]
         os.kill(found[1], signal.SIGKILL)
         await mesh.groups[1].execute(GetSnapshots())
         raise AssertionError("a dead process has answered")
 
     with pytest.raises(MeshError, match=r"process 2 of 2 ended with code -9") as caught:
-        carried(scenario("600s"), strike)
+        run_real(scenario("600s"), strike)
     assert caught.value.code == "yard-died"
     assert not any(map(_lives, found))
     assert list(homes.iterdir()) == []
 
 
 def test_what_a_daemon_refuses_reaches_whoever_asked() -> None:
-    async def lie(mesh: RealMesh, player: ScenarioRunner) -> None:
+    async def lie(mesh: RealMesh, runner: ScenarioRunner) -> None:
         await mesh.act(Tell(nodes="a", lie="forged"))
 
     with pytest.raises(InputError, match="real driver cannot 'tell': its daemons are honest"):
-        carried(scenario("1s"), lie, processes=1)
+        run_real(scenario("1s"), lie, processes=1)
 
 
 @pytest.mark.long
 def test_a_cut_a_pause_and_a_skew_reach_the_daemons_of_other_processes() -> None:
-    async def harm(mesh: RealMesh, player: ScenarioRunner) -> None:
-        await player.run_until(mesh.start + 3 * SECOND)
+    async def harm(mesh: RealMesh, runner: ScenarioRunner) -> None:
+        await runner.run_until(mesh.start + 3 * SECOND)
         await mesh.act(Cut(between=("b", "c")))
-        await player.run_until(mesh.start + 7 * SECOND)
+        await runner.run_until(mesh.start + 7 * SECOND)
         for action in (Pause(nodes=("a",)), Skew(nodes=("c",), by="3s")):
             await mesh.act(action)
-        # The cut link breaks at 8 s; a was heard after 3 s, so b misses it for two beats from then.
-        await player.run_until(mesh.start + 19 * SECOND // 2)
+        # The cut link breaks at 8 s. b last heard from a after 3 s, and waits two heartbeats more.
+        await runner.run_until(mesh.start + 19 * SECOND // 2)
         seen = {
             one.name: one.linked
             for host in mesh.groups
             for one in await host.execute(GetSnapshots())
         }
-        assert seen["b"] == {"a"}  # a stands still and its links with it; c is cut off
+        assert seen["b"] == {"a"}  # the link to the paused a is still up; c is cut off
         await mesh.act(Recover())
 
     sends = Send(source="a", destination="c", at="40s")
-    outcome = carried(scenario("60s", sends), harm, speed=4.0)
+    outcome = run_real(scenario("60s", sends), harm, speed=4.0)
     assert [packet.path for packet in outcome.packets if packet.arrived_at] == [("a", "b", "c")]
 
 
 def test_an_error_in_an_experiment_ends_its_processes(homes: Path) -> None:
-    async def stumble(mesh: RealMesh, player: ScenarioRunner) -> None:
+    async def stumble(mesh: RealMesh, runner: ScenarioRunner) -> None:
         raise InputError("stumbled", "here")
 
     with pytest.raises(InputError, match="here"):
-        carried(scenario("600s"), stumble)
+        run_real(scenario("600s"), stumble)
     assert list(homes.iterdir()) == []
 
 
@@ -211,9 +211,9 @@ def test_an_error_in_an_experiment_ends_its_processes(homes: Path) -> None:
 def test_what_it_cannot_do_is_refused(
     changes: dict[str, Any], how: dict[str, Any], code: str
 ) -> None:
-    words = {name: LinkRules(**value) for name, value in changes.items()}
+    fields = {name: LinkRules(**value) for name, value in changes.items()}
     with pytest.raises(InputError) as caught:
-        carried(scenario("1s", **words), nothing, **how)
+        run_real(scenario("1s", **fields), nothing, **how)
     assert caught.value.code == code
 
 
@@ -222,10 +222,10 @@ def test_who_falls_behind_is_told_by_how_much_and_what_to_do(
 ) -> None:
     monkeypatch.setattr(real_time, "LATENESS_MAX_NS", 0)
     with pytest.raises(MeshError, match=r"s late: 3 daemons in 2 processes .* --speed 0\.5"):
-        carried(scenario("60s"), nothing, speed=2.0)
+        run_real(scenario("60s"), nothing, speed=2.0)
 
 
-# --- from outside ---------------------------------------------------------------------------------
+# --- signals --------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL, signal.SIGTERM])
@@ -237,9 +237,9 @@ def test_interrupted_it_leaves_no_process_and_no_home(homes: Path, number: signa
         processes = [child.pid for child in psutil.Process(controller.pid).children()]
         assert len(processes) == 2
         controller.send_signal(number)
-        _, said = patience.communicate(controller, WITHIN_S)
+        _, stderr = patience.communicate(controller, WITHIN_S)
     assert controller.returncode == (130 if number is signal.SIGINT else -number)
-    assert "Traceback" not in said
+    assert "Traceback" not in stderr
     trio.run(_until, lambda: not any(map(_lives, processes)) and not list(homes.iterdir()))
 
 
@@ -252,5 +252,5 @@ def _lives(process: int) -> bool:
 
 async def _until(holds: Callable[[], bool]) -> None:
     with patience.fail_after(WITHIN_S):
-        while not holds():  # noqa: ASYNC110 - other processes set no event
+        while not holds():  # noqa: ASYNC110 - other processes can only be polled
             await trio.sleep(0.05)

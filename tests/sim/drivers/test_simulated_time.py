@@ -1,4 +1,4 @@
-"""The full driver: whole daemons in simulated time, through the same interface as the heap's."""
+"""Tests of the `full` driver, which runs complete daemons in simulated time."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ T = TypeVar("T")
 
 
 def a_line(**changes: object) -> Scenario:
-    """Three nodes in a row, 5 ms apart."""
+    """Return a scenario of three nodes in a line, joined by cables with a delay of 5 ms."""
     fields: dict[str, object] = {
         "name": "line",
         "question": "q",
@@ -81,16 +81,18 @@ def test_packets_and_pings_take_the_light_time_and_no_more() -> None:
         sent = await mesh.act(Send(source="a", destination="c"))
         pinged = await mesh.act(Ping(source="c", destination="a"))
         await wait(mesh, 1)
-        fates = {fate.packet: fate for fate in (await mesh.outcome()).packets}
-        assert fates[sent].path == ("a", "b", "c")
-        assert 0 < (fates[sent].excess_ns or 0) < 5_000
-        assert 20 * MILLISECOND <= (fates[pinged].latency_ns or 0) < 20 * MILLISECOND + 10_000
+        outcomes = {result.packet: result for result in (await mesh.outcome()).packets}
+        assert outcomes[sent].path == ("a", "b", "c")
+        assert 0 < (outcomes[sent].excess_ns or 0) < 5_000
+        assert 20 * MILLISECOND <= (outcomes[pinged].latency_ns or 0) < 20 * MILLISECOND + 10_000
 
     with_mesh(a_line(), body)
 
 
 def test_the_real_clock_starts_no_task(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Links come and go; whether time stands meanwhile or leaps is nothing to what runs."""
+    """The same tasks are spawned as links come and go, whether libp2p's wall clock stops
+    or jumps.
+    """
     scenario = a_line(timeline=(Kill(nodes="b", at="2s"), Restart(nodes="b", at="4s")))
 
     def tasks(step_s: float) -> list[str]:
@@ -135,12 +137,13 @@ def test_one_seed_is_one_trace_and_another_seed_another() -> None:
 def test_a_dead_node_is_gone_a_light_time_later_and_comes_back_on_its_disk() -> None:
     async def body(mesh: SimulatedMesh) -> None:
         await wait(mesh, 3)
-        a, b = mesh.environment.node_id_of("a"), mesh.environment.node_id_of("b")
+        a = mesh.environment.node_id_of("a")
+        b = mesh.environment.node_id_of("b")
         await mesh.act(Kill(nodes="b"))
         await wait(mesh, 0.006)
         neighbours = mesh.fleet.daemons["a"].node.neighbours
         assert neighbours.ready_link(b) is None
-        assert await mesh.act(Kill(nodes="b")) == ""  # the dead stay dead
+        assert await mesh.act(Kill(nodes="b")) == ""  # killing a dead node does nothing
         lost = await mesh.act(Send(source="b", destination="a"))
         await wait(mesh, 3)
         await mesh.act(Restart(nodes="b"))
@@ -148,8 +151,8 @@ def test_a_dead_node_is_gone_a_light_time_later_and_comes_back_on_its_disk() -> 
         assert neighbours.ready_link(b) is not None
         assert mesh.fleet.daemons["b"].identity.node_id == b
         assert a in mesh.fleet.daemons["b"].node.router.members
-        fates = {fate.packet: fate.lost for fate in (await mesh.outcome()).packets}
-        assert fates == {lost: "source-down"}
+        outcomes = {result.packet: result.lost for result in (await mesh.outcome()).packets}
+        assert outcomes == {lost: "source-down"}
 
     with_mesh(a_line(), body)
 
@@ -185,8 +188,8 @@ def test_who_is_asleep_starts_when_told() -> None:
         await wait(mesh, 2)
         packet = await mesh.act(Send(source="a", destination="c"))
         await wait(mesh, 1)
-        (fate,) = (await mesh.outcome()).packets
-        assert (fate.packet, fate.path) == (packet, ("a", "b", "c"))
+        (result,) = (await mesh.outcome()).packets
+        assert (result.packet, result.path) == (packet, ("a", "b", "c"))
 
     with_mesh(scenario, body)
 
@@ -196,17 +199,17 @@ def test_lossy_links_lose_nothing_but_time() -> None:
         await wait(mesh, 5)
         for _ in range(20):
             await mesh.act(Send(source="a", destination="c"))
-            await wait(mesh, 0.3)  # each in a segment of its own
+            await wait(mesh, 0.3)  # so that each packet has its own segment
         await wait(mesh, 20)
         outcome = await mesh.outcome()
-        assert all(fate.path == ("a", "b", "c") for fate in outcome.packets)
-        assert max(fate.excess_ns or 0 for fate in outcome.packets) > 100 * MILLISECOND
+        assert all(result.path == ("a", "b", "c") for result in outcome.packets)
+        assert max(result.excess_ns or 0 for result in outcome.packets) > 100 * MILLISECOND
 
     with_mesh(a_line(link=LinkRules(loss=0.1), duration="60s"), body)
 
 
 def test_the_control_api_answers_in_simulated_time() -> None:
-    """Over the daemon's own Unix socket: what is on a socket comes before later time."""
+    """Requests over the daemon's real Unix socket are handled before simulated time advances."""
 
     async def body(mesh: SimulatedMesh) -> None:
         await wait(mesh, 3)
@@ -250,11 +253,11 @@ def test_what_it_does_not_refuse_it_can_do() -> None:
 
 
 async def arrival(mesh: SimulatedMesh, seconds: float, **words: Any) -> float | None:
-    """Send from a to c, wait; what the packet took, in seconds."""
+    """Send a packet from a to c, wait `seconds`, and return its latency in seconds or None."""
     sent = await mesh.act(Send(source="a", destination="c", **words))
     await wait(mesh, seconds)
-    fates = {fate.packet: fate for fate in (await mesh.outcome()).packets}
-    took = fates[sent].latency_ns
+    outcomes = {result.packet: result for result in (await mesh.outcome()).packets}
+    took = outcomes[sent].latency_ns
     return None if took is None else took / SECOND
 
 
@@ -282,8 +285,8 @@ def test_a_paused_daemon_takes_all_that_came_when_it_goes_on() -> None:
         assert mesh.fleet.daemons["b"].driver.handled == handled
         await mesh.act(Resume(nodes=("b",)))
         await wait(mesh, 1)
-        (fate,) = [fate for fate in (await mesh.outcome()).packets if fate.packet == sent]
-        assert 0.9 <= (fate.latency_ns or 0) / SECOND < 0.91
+        (result,) = [result for result in (await mesh.outcome()).packets if result.packet == sent]
+        assert 0.9 <= (result.latency_ns or 0) / SECOND < 0.91
 
     with_mesh(a_line(), body)
 
@@ -295,9 +298,9 @@ def test_a_skewed_daemon_is_told_another_time_that_never_goes_back() -> None:
         await mesh.act(Skew(nodes=("b",), by="5s"))
         assert clock.now() - mesh.now == 5 * SECOND
         assert await arrival(mesh, 1) == pytest.approx(0.01, abs=1e-3)
-        told = clock.now()
+        reading = clock.now()
         await mesh.act(Skew(nodes=("b",), by="0s"))
-        assert clock.now() == told
+        assert clock.now() == reading
         await wait(mesh, 5)
         assert clock.now() == mesh.now
         assert await arrival(mesh, 1) == pytest.approx(0.01, abs=1e-3)

@@ -1,4 +1,4 @@
-"""The wire under whole daemons: light time, rate, cuts and losses, and never a gap in a stream."""
+"""Tests of the simulated TCP transport: delay, rate, partitions, loss and in-order delivery."""
 
 from __future__ import annotations
 
@@ -23,11 +23,14 @@ from sim.engine.links import SILENCE_NS
 from sim.engine.medium import Medium
 
 START = 1_000 * SECOND
+"""The mission time at which each test starts."""
+
 LIGHT = 5 * MILLISECOND
+"""The one-way delay of the link under test."""
 
 
 class Bench:
-    """A medium, a wire on it, and what was read at one end with the instants."""
+    """A test rig with a medium, a simulated network on it, and a timestamped log of reads."""
 
     def __init__(self, clock: SimClock, medium: Medium) -> None:
         self.mission = SimMissionClock(clock, START)
@@ -45,7 +48,7 @@ class Bench:
         return self.mission.now() - START
 
     async def listen(self, socket: SimulatedSocket) -> None:
-        """Until the end of the stream."""
+        """Log everything read from a socket until the end of the stream."""
         while data := await socket.read(1 << 20):
             self.heard.append((self.since_start, data))
 
@@ -75,7 +78,7 @@ async def test_bytes_take_light_time_and_the_rate(
     nursery_.start_soon(bench.listen, there)
     await here.write(b"a" * 50_000)
     await here.write(b"b")
-    assert bench.since_start == 0  # written, not arrived
+    assert bench.since_start == 0  # a write returns before the data arrives
     await trio.sleep(1)
     on_air = (50_000 + 4) * 8 * SECOND // 10_000_000_000  # a cable carries 10 Gb/s
     assert [at for at, _ in bench.heard] == [LIGHT + on_air, LIGHT + on_air + 4]
@@ -98,7 +101,7 @@ async def test_a_cut_stalls_a_stream_and_a_mend_lets_it_go_on_whole(
     bench.medium.partitions.isolate_group(frozenset())
     await trio.sleep(1)
     assert bench.text == b"onetwothree"
-    await trio.sleep(10)  # the silence that was noticed has passed
+    await trio.sleep(10)  # the timeout started by the partition passes without effect
     await here.write(b"four")
     await trio.sleep(1)
     assert bench.text == b"onetwothreefour"
@@ -174,7 +177,7 @@ async def test_a_writer_waits_for_its_reader(
     before = bench.since_start
     assert len(await there.read()) == WINDOW_BYTES
     await trio.sleep(LIGHT / SECOND - 1e-6)
-    assert written == WINDOW_BYTES  # room is known of no sooner than light could say so
+    assert written == WINDOW_BYTES  # the window update takes one light time
     await trio.sleep(2e-6)
     assert bench.since_start > before + LIGHT
     assert written > WINDOW_BYTES
@@ -193,7 +196,7 @@ async def test_a_close_comes_behind_what_was_written(
     with pytest.raises(ConnectionClosedError):
         await there.write(b"who is there?")
     await there.close()
-    assert not bench.join() or len(bench.wire._connections) == 1  # the dead one is forgotten
+    assert not bench.join() or len(bench.wire._connections) == 1  # the closed one is removed
 
 
 async def test_a_severed_host_is_gone_for_its_peers_a_light_time_on(
@@ -206,9 +209,9 @@ async def test_a_severed_host_is_gone_for_its_peers_a_light_time_on(
 
 
 async def test_nobody_answers_where_nobody_listens(bench: Bench, sim_clock: SimClock) -> None:
-    """As over space: not refused, but silent; who dials decides how long to wait."""
+    """A dial to an absent peer hangs instead of being refused, so the dialler needs a timeout."""
     dialler = bench.wire.transport(0)
-    for other in (1, 2):  # joined, and not even joined
+    for other in (1, 2):  # host 1 has a cable but no listener; host 2 has neither
         with trio.move_on_after(100) as scope:
             await dialler.dial(Multiaddr(bench.wire.address_of(other)))
         assert scope.cancelled_caught

@@ -1,6 +1,6 @@
-"""Scenarios of packets alone, drawn by a seed, and their runs in two modes side by side.
+"""Generates random packet-only scenarios, and compares their results between simulation modes.
 
-`python -m tests.sim.modes.drawn_traffic 0 200` compares the modes for so many seeds.
+`python -m tests.sim.modes.drawn_traffic 0 200` compares the modes for the seeds 0 to 199.
 """
 
 from __future__ import annotations
@@ -16,7 +16,11 @@ from sim.scenario.files import ScenarioFile, scenario_from_mapping
 from sim.scenario.schema import Scenario
 
 CITIES = ["London", "Sydney", "Tokyo", "Lima"]
+"""The ground stations of the generated constellation scenarios."""
+
 SATELLITES = [f"s-{plane}-{slot}" for plane in range(1, 5) for slot in range(1, 7)]
+"""The names of the satellites in the generated constellation: four planes of six."""
+
 FAULTS: tuple[dict[str, Any], ...] = (
     {"do": "kill"},
     {"do": "outage"},
@@ -27,6 +31,7 @@ FAULTS: tuple[dict[str, Any], ...] = (
     {"do": "swallow"},
     {"do": "disturb", "loss": 0.1, "duplicate": 0.1, "reorder": 0.1},
 )
+"""Templates of the timeline actions from which random faults are chosen."""
 
 
 def scenario_with(keys: dict[str, Any]) -> Scenario:
@@ -35,13 +40,16 @@ def scenario_with(keys: dict[str, Any]) -> Scenario:
 
 
 def run_in(mode: str, keys: dict[str, Any], seed: int = 1) -> Outcome:
-    """The outcome of a scenario with these keys."""
+    """Run the scenario with these keys under the `heap` driver in `mode`; return its outcome."""
     scenario = scenario_with({**keys, "mode": mode})
     return run_experiment(ScenarioFile(Path("drawn.toml"), "-", scenario), "heap", seed)
 
 
 def drawn_traffic(seed: int) -> dict[str, Any]:
-    """A small mesh with flows, from a trickle to more than its links carry; two in three fail."""
+    """Return the keys of a random small scenario, with traffic from a trickle to an overload.
+
+    Two in three seeds also get faults.
+    """
     rng = Random(seed)
     keys, ends, relays = _sky(rng) if seed % 2 else _members(rng)
     keys |= {"duration": "25s", "packets": [_flow(rng, ends) for _ in range(rng.randint(1, 3))]}
@@ -65,7 +73,8 @@ def _members(rng: Random) -> tuple[dict[str, Any], list[str], list[str]]:
     contacts = []
     for number, name in enumerate(names):
         for step in (1, 3):
-            at, other = rng.choice([0, rng.randrange(9_000)]), names[(number + step) % len(names)]
+            at = rng.choice([0, rng.randrange(9_000)])
+            other = names[(number + step) % len(names)]
             while at < 40_000:
                 until = at + rng.randrange(1_000, 20_000)
                 contacts.append({"between": [name, other], "from": f"{at}ms", "to": f"{until}ms"})
@@ -93,12 +102,14 @@ def _fault(rng: Random, nodes: list[str]) -> dict[str, Any]:
 
 
 def differences(full: Outcome, quick: Outcome, tolerance_ns: int) -> list[str]:
-    """Packets with another fate, or an instant that is off by more than so much."""
+    """Describe each packet whose outcome differs, or whose arrival is off by over
+    `tolerance_ns`.
+    """
     found = []
     for ours, theirs in zip(full.packets, quick.packets, strict=True):
-        fates = [(each.packet, each.arrived_at is None, each.lost) for each in (ours, theirs)]
+        results = [(each.packet, each.arrived_at is None, each.lost) for each in (ours, theirs)]
         apart_ns = abs((ours.arrived_at or 0) - (theirs.arrived_at or 0))
-        if fates[0] != fates[1] or apart_ns > tolerance_ns:
+        if results[0] != results[1] or apart_ns > tolerance_ns:
             found.append(f"{ours} in full, {theirs} in {quick.mode}")
     return found
 
@@ -111,8 +122,8 @@ def main(first: int, end: int) -> int:
         for mode in ("packets", "paths"):
             found = differences(full, run_in(mode, keys, seed), 1_000)
             different += bool(found)
-            said = f"{len(found)} differ, as {found[0]}" if found else "the same"
-            sys.stdout.write(f"seed {seed}, {mode}: {len(full.packets)} packets, {said}\n")
+            summary = f"{len(found)} differ, as {found[0]}" if found else "the same"
+            sys.stdout.write(f"seed {seed}, {mode}: {len(full.packets)} packets, {summary}\n")
     return 1 if different else 0
 
 

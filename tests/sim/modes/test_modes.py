@@ -1,4 +1,4 @@
-"""The quick modes give every packet the fate and the instant that whole nodes give it."""
+"""Tests that the fast modes give each packet the same outcome and timing as the `full` mode."""
 
 from __future__ import annotations
 
@@ -25,6 +25,8 @@ LINE: dict[str, Any] = {
     "duration": "20s",
     "packets": [{"count": 100, "pairs": [["a", "c"]]}],
 }
+"""Scenario keys for 100 packets across three nodes in a line of cables."""
+
 SKY: dict[str, Any] = {
     "constellation": "D:4000:60:24/4/1",
     "stations": CITIES,
@@ -34,12 +36,15 @@ SKY: dict[str, Any] = {
     "sample_every": "10s",
     "packets": [{"count": 300, "rate_hz": 1.003, "at": "0s", "ping": True, "drawn_pairs": 3}],
 }
+"""Scenario keys for 300 pings between cities over a constellation of 24 satellites."""
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", [3, 6, 19, 29, 70, 82])
 def test_fates_are_those_of_the_full_run_whatever_fails(seed: int) -> None:
-    """19: a neighbour turns late; 29, 82: full windows under loss; 70: a restart."""
+    """Seed 19 has a slow neighbour, 29 and 82 have full windows under loss, and 70 has a
+    restart.
+    """
     keys = drawn_traffic(seed)
     full = run_in("full", {**keys, "invariants": False}, seed)
     assert any(packet.arrived_at for packet in full.packets)
@@ -54,8 +59,9 @@ def series(outcome: Outcome, metric: str) -> list[tuple[int, str, float]]:
 
 @pytest.mark.long
 def test_where_nothing_fails_most_packets_are_no_events_and_samples_are_the_same() -> None:
-    full, quick = run_in("full", {**SKY, "invariants": False}), run_in("paths", SKY)
-    assert len({packet.path for packet in full.packets}) > 3, "paths change meanwhile"
+    full = run_in("full", {**SKY, "invariants": False})
+    quick = run_in("paths", SKY)
+    assert len({packet.path for packet in full.packets}) > 3, "paths must change during the run"
     assert differences(full, quick, tolerance_ns=1_000) == []
     assert [(p.path, p.predicted_path, p.sending_ns, p.queued_ns) for p in quick.packets] == [
         (p.path, p.predicted_path, p.sending_ns, p.queued_ns) for p in full.packets
@@ -64,7 +70,7 @@ def test_where_nothing_fails_most_packets_are_no_events_and_samples_are_the_same
     for metric in ("alive", "links_up", "links_planned", "held", "known_share"):
         assert series(quick, metric) == series(full, metric), metric
     busiest = [max(value for _, _, value in series(each, "link_bytes")) for each in (full, quick)]
-    assert busiest[1] == pytest.approx(busiest[0], rel=0.02), "less the digests of gossip"
+    assert busiest[1] == pytest.approx(busiest[0], rel=0.02), "only gossip digests may be missing"
 
 
 def test_links_are_computed_only_where_nothing_but_the_plan_decides() -> None:
@@ -78,7 +84,7 @@ def test_links_are_computed_only_where_nothing_but_the_plan_decides() -> None:
     assert world_of(node={"roster": "neighbours"}) is PathWorld
 
 
-# --- which mode -----------------------------------------------------------------------------------
+# --- mode selection -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -140,14 +146,15 @@ def test_a_lost_frame_costs_round_trips_of_its_link_unless_it_is_dropped() -> No
     assert max(packet.latency_ns or 0 for packet in dropped.packets) > 2 * SECOND
 
 
-# --- what the seed draws, and what people are told ------------------------------------------------
+# --- random choices, warnings and progress --------------------------------------------------------
 
 
 def test_seeds_draw_the_start_the_pairs_and_a_plane() -> None:
     kill = {"do": "kill", "nodes": "drawn-plane", "for": "1s"}
     scenario = scenario_with({**SKY, "duration": "30s", "timeline": [kill]})
     topology = build_topology(scenario, Path())
-    planes, pairs = set(), set()
+    planes = set()
+    pairs = set()
     for seed in range(12):
         actions: list[Any] = [step.action for step in schedule_of(scenario, topology, seed)]
         killed, restarted = (action.nodes for action in actions if hasattr(action, "nodes"))
@@ -174,7 +181,8 @@ def test_packets_that_the_end_cuts_off_are_told() -> None:
 def test_the_time_left_is_known_at_once_and_follows_the_computer() -> None:
     scenario = open_scenario("station-outage").scenario
     model = WorkModel(scenario, build_topology(scenario, Path()), "full")
-    total, middle = model.until(scenario.end), scenario.start + scenario.duration_ns // 2
+    total = model.until(scenario.end)
+    middle = scenario.start + scenario.duration_ns // 2
     assert model.seconds_left(scenario.start, 0.0) == pytest.approx(total)
     on_a_slow_one = model.seconds_left(middle, 3 * model.until(middle))
     assert 2 < on_a_slow_one / (total - model.until(middle)) < 3
