@@ -1,4 +1,4 @@
-"""The name under which meshd is installed, and its version."""
+"""The name of the Python distribution that meshd is installed from, and its version."""
 
 from __future__ import annotations
 
@@ -7,17 +7,20 @@ import sys
 from protocols.errors import MeshError
 
 DISTRIBUTION = "meshd-orbit"
-"""`meshd` on the package index is another project. Commands and imports are called meshd."""
+"""The distribution name. It differs from the import name, as `meshd` on PyPI is another project."""
 
 
 def installed_version() -> str:
-    from importlib.metadata import version  # 20 ms, which most commands do without
+    """Return the version of meshd that is installed."""
+    from importlib.metadata import version  # takes 20 ms, and most commands do not need it
 
     return version(DISTRIBUTION)
 
 
 def missing_models_extra() -> MeshError:
-    """The error of what needs the extra `models`, with the command that installs it."""
+    """Return the error to raise if the `models` extra is missing, with the command to
+    install it.
+    """
     packages = "huggingface-hub jinja2 safetensors tokenizers"
     message = f"language models need the extra {DISTRIBUTION}[models]; install it with: "
     return MeshError("missing-extra", f"{message}{sys.executable} -m pip install {packages}")

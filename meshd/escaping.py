@@ -1,6 +1,7 @@
-"""Text of users and other nodes, made harmless for its target: one function for each.
+"""Escapes untrusted text from users and other nodes, with one function for each kind of output.
 
-Pages use `html.escape`. `tests/tidy` allows no other way to a terminal, a sheet or XML.
+HTML pages use `html.escape` instead. `tests/tidy` checks that all text written to a terminal, a
+spreadsheet or XML passes through this module.
 """
 
 from __future__ import annotations
@@ -11,51 +12,87 @@ import re
 from protocols.errors import InputError
 
 _CONTROLS = "\x00-\x1f\x7f-\x9f\u2028-\u202e\u2066-\u2069\ud800-\udfff\ufffe\uffff"
-"""Control codes, line separators, overrides of the direction of writing, and non-characters."""
+"""A regex class of control codes, line separators, bidi overrides, surrogates and noncharacters."""
 
 _CONTROL = re.compile(f"[{_CONTROLS}]")
+"""Pattern for one character that is unsafe to print on a terminal."""
+
 _CONTROL_IN_TEXT = re.compile(f"(?![\n\t]|\r\n)[{_CONTROLS}]")
+"""Pattern for one character that is unsafe to print, other than a line ending or a tab."""
+
 _NOT_IN_PLAN = re.compile(rf"[{_CONTROLS}\xa0]|^\s|\s$|\\(?=u[0-9a-f]{{4}})")
+"""Pattern for what must be escaped in a name in a contact plan file.
+
+This covers control codes, no-break spaces, whitespace at either end, and a backslash that would be
+read as the start of an escape.
+"""
+
 _NOT_IN_XML = re.compile("[\x00-\x08\x0b\x0c\x0e-\x1f\ud800-\udfff\ufffe\uffff]")
+"""Pattern for one character that XML 1.0 does not allow, even as a character reference."""
+
 _NUMBER = re.compile(r"[+-]?(\d+\.?\d*|\.\d+)([eE][+-]?\d+)?", re.ASCII)
+"""Pattern for a decimal number, which is safe in a spreadsheet even if it starts with a sign."""
 
 
 def for_terminal(text: str, *, lines: bool = False) -> str:
-    r"""One line, with `\n` and `\x1b` spelt out; with `lines`, line ends and tabs stay."""
+    """Return the text with control characters replaced by visible backslash escapes.
+
+    Args:
+        text: Untrusted text that will be printed.
+        lines: Whether to keep line endings and tabs. By default the result is a single line.
+    """
     return (_CONTROL_IN_TEXT if lines else _CONTROL).sub(_spelt_out, text)
 
 
 def json_for_terminal(json: str) -> str:
-    """The same value. JSON itself escapes only the control codes below the space."""
+    """Return equivalent JSON text in which all characters unsafe for a terminal are escaped.
+
+    JSON encoders only have to escape the control codes below U+0020.
+    """
     return _CONTROL.sub(_numbered, json)
 
 
 def for_xml(text: str) -> str:
-    """For content and attributes. Characters that XML 1.0 cannot hold are spelt out."""
+    """Escape text for use as XML content or as an attribute value.
+
+    Characters that XML 1.0 does not allow are replaced by visible backslash escapes.
+    """
     escaped = html.escape(_NOT_IN_XML.sub(_spelt_out, text))
     return escaped.translate({code: f"&#{code};" for code in b"\t\n\r"})
 
 
 def for_sheet(cell: str) -> str:
-    """With an apostrophe before what a spreadsheet would take for a formula (OWASP)."""
+    """Prefix a cell with an apostrophe if a spreadsheet would evaluate it as a formula.
+
+    This is OWASP's defence against CSV injection. Signed numbers are left unchanged.
+    """
     is_formula = cell.lstrip().startswith(("=", "+", "-", "@")) or cell.startswith(("\t", "\r"))
     return f"'{cell}" if is_formula and not _NUMBER.fullmatch(cell) else cell
 
 
 def for_plan(name: str) -> str:
-    """For a file that is read line by line; `from_plan` gives the name back."""
+    """Escape a name for a line-oriented contact plan file. `from_plan` reverses this."""
     return _NOT_IN_PLAN.sub(_numbered, name)
 
 
 def from_plan(text: str) -> str:
+    """Return the original form of a name that `for_plan` has escaped."""
     return re.sub(r"\\u(?!d[89a-f])([0-9a-f]{4})", lambda found: chr(int(found[1], 16)), text)
 
 
 def for_header(value: str, source: str) -> str:
-    """Without blanks at its ends. HTTP has no escapes: raises InputError "bad-config"."""
+    """Strip surrounding whitespace from an HTTP header value, and check that it can be sent.
+
+    Args:
+        value: The value of the header.
+        source: Where the value came from, for the error message.
+
+    Raises:
+        InputError: "bad-config" if the value is not printable ASCII, since HTTP has no escapes.
+    """
     value = value.strip()
     if not (value.isascii() and value.isprintable()):
-        message = f"{source} has a line break or another odd character; copy it again, as one line"
+        message = f"{source} has a line break or another invalid character; copy it as one line"
         raise InputError("bad-config", message)
     return value
 

@@ -1,6 +1,6 @@
-"""Compares names that people type, and suggests near ones when a name is unknown.
+"""Normalises the names that users type, and suggests close matches for unknown names.
 
-It stands below all other packages and imports nothing heavy: settings and job files use it too.
+Settings and job files use this module too, so it is in the lowest layer and has no slow imports.
 """
 
 from __future__ import annotations
@@ -13,22 +13,23 @@ from itertools import islice
 from protocols.errors import NotFound
 
 COMPARED_MAX = 20_000
-"""Known names that are compared with an unknown one: a million would take minutes."""
+"""Maximum number of known names searched for a close match. A million would take minutes."""
 
 LISTED_MAX = 24
-"""Known names that a message lists where none is near."""
+"""Maximum number of known names that an error message lists when none is a close match."""
 
 _ASCII_MARKS = {code: " " for code in range(128) if not chr(code).isalnum()}
+"""Translation table that replaces every non-alphanumeric ASCII character with a space."""
 
 
 def fold(name: str) -> str:
-    """A name as it is compared: lower case, no accents, words joined by one hyphen.
+    """Normalise a name for comparison: lower case, no accents, and words joined by single hyphens.
 
-    The hyphens stay, for `iridium-1-11` and `iridium-11-1` are two satellites.
+    Word boundaries are kept because `iridium-1-11` and `iridium-11-1` are different satellites.
     """
-    if name.isascii():  # nearly all names are, and catalogues have thousands
+    if name.isascii():  # fast path: catalogues have thousands of names, nearly all ASCII
         return "-".join(name.lower().translate(_ASCII_MARKS).split())
-    # Some signs are capitals when decomposed, and some capitals decompose when made small.
+    # Normalise twice: decomposition can produce capitals, and case folding can produce accents.
     plain = _without_accents(_without_accents(name).casefold())
     return "-".join("".join(c if c.isalnum() else " " for c in plain).split())
 
@@ -39,9 +40,9 @@ def _without_accents(name: str) -> str:
 
 
 def nearest(name: str, known: Iterable[str], count_max: int, likeness: float = 0.5) -> list[str]:
-    """Up to `count_max` known names that are most like this one, best first.
+    """Return up to `count_max` known names that resemble `name`, best match first.
 
-    `likeness` is the least ratio of `difflib.SequenceMatcher` that counts, from 0 to 1.
+    `likeness` is the minimum `difflib.SequenceMatcher` ratio of a match, from 0 to 1.
     """
     by_fold: dict[str, str] = {}
     for item in islice(known, COMPARED_MAX):
@@ -51,16 +52,20 @@ def nearest(name: str, known: Iterable[str], count_max: int, likeness: float = 0
 
 
 def did_you_mean(name: str, known: Iterable[str], count_max: int = 1) -> str:
-    """How a message about an unknown name ends: with the nearest known names, or with all of a few.
+    """Return a hint to append to an error message about an unknown name.
 
-    Empty where no name is near and there are more than LISTED_MAX.
+    The hint suggests up to `count_max` close matches. If there are none, it lists all known names,
+    or is empty if there are more than `LISTED_MAX` of them.
     """
     names = list(islice(known, COMPARED_MAX))
     if near := nearest(name, names, count_max):
         return f"; did you mean {' or '.join(near)}?"
-    return f"; known are {', '.join(sorted(names))}" if 0 < len(names) <= LISTED_MAX else ""
+    return f"; known names: {', '.join(sorted(names))}" if 0 < len(names) <= LISTED_MAX else ""
 
 
 def not_found(code: str, kind: str, name: str, known: Iterable[str]) -> NotFound:
-    """The error for an unknown name, with the nearest known ones in its message."""
+    """Return a `NotFound` error for an unknown name, with close matches suggested in its message.
+
+    `kind` is the noun for what was looked up, such as "city".
+    """
     return NotFound(code, f"no {kind} is called {name!r}{did_you_mean(name, known, 3)}")

@@ -1,13 +1,17 @@
-"""Node: hands each event to the machines that subscribe to it, and joins their effects.
+"""The node: a sans-I/O state machine that routes events between its component machines.
 
-`Node._table` is the list of machines and their events. A new machine needs a field in `__init__`, a
-place in `_machines` and its rows in the table.
+`Node` passes each event to the machines that subscribe to its type, delivers the signals that they
+emit to other machines, and returns the remaining effects to the driver.
+
+To add a machine, create it in `Node.__init__`, list it in `_machines`, and subscribe it to its
+events in one of the methods that `Node._table` combines.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 from random import Random
+from typing import TypeAlias
 
 from meshd.blobs.blobs import Blobs
 from meshd.core import (
@@ -94,46 +98,69 @@ from protocols.record import Presence, Signer, Verifier
 from protocols.types import Duration, Instant, NodeId
 
 RESERVED_PORTS = ("job", "guard", "blob", "letter", "parcel", "ping", "report")
-"""Ports of the node's own machines; payloads for all other ports are for applications."""
+"""The ports that the node's own machines use. Payloads for any other port go to applications."""
 
 _CHANGE_PRESENCE = (Started, AddressesChanged, SkyRulesChanged, ModelsChanged)
-"""A tuple, as that is quicker than a union."""
+"""The events after which a node republishes its presence. `isinstance` is faster with a tuple."""
+
+_Subscribers: TypeAlias = dict[type, tuple[Machine, ...]]
+"""The machines that receive each type of event or link message, in the order of delivery."""
 
 
 @dataclass(frozen=True, slots=True)
 class NodeConfig:
-    """The settings of a node. `site` is its satellite or ground station in the plan, or ""."""
+    """The settings from which a node is created."""
 
     node: NodeId
     name: str
     site: str = ""
+    """The satellite or ground station that the node represents in the contact plan, or ""."""
     work: WorkPolicy = field(default_factory=lambda: WorkPolicy(slots=1))
     trust: TrustPolicy = field(default_factory=TrustPolicy)
     bootstrap: tuple[tuple[NodeId, str], ...] = ()
-    """Nodes to dial, with their addresses, when there is no other way into the mesh."""
+    """The (node, address) pairs to dial when the node has no other connection to the mesh."""
     beat_ns: Duration = 0
-    """How long a link may be silent before a heartbeat (`forwarding/failure_detector.py`); 0: the
-    driver reports silent links."""
+    """Idle time on a link after which a heartbeat is sent (`forwarding/failure_detector.py`).
+
+    0 disables heartbeats, in which case the driver must report silent links itself.
+    """
     pace: int = 1
-    """Mission time per real time: time-outs that wait for computers are as many times longer."""
+    """Speed of the mission clock relative to real time, rounded up.
+
+    Timeouts that wait for real computers are multiplied by this factor.
+    """
     labels: tuple[str, ...] = ()
-    """Labels by which jobs choose nodes."""
+    """The labels that jobs can use to select this node."""
     instance: Instance | None = None
-    """Of a daemon on a machine of its own, which can be moved and copied: it shows this to its
-    neighbours, and dials back those that it loses (`forwarding/callers.py`)."""
+    """The identity of this run of a standalone daemon, or None for any other node.
+
+    A daemon on its own machine can be moved or copied. It sends this value to its neighbours so
+    that they can detect a copy, and it redials lost neighbours (`forwarding/callers.py`).
+    """
     features: tuple[str, ...] = NODE_FEATURES
+    """The names of the optional protocol features that the node advertises."""
 
     def presence(self, addresses: tuple[str, ...]) -> Presence:
-        """The statement in which the node describes itself."""
-        idle, shown, craft = self.work.idle, self.trust.certificate, self.work.craft
+        """Return the presence statement, by which the node describes itself to the mesh."""
+        idle = self.work.idle
+        certificate = self.trust.certificate
+        craft = self.work.craft
         slot_w = None if craft is None else craft.slot_w(self.work.slots)
         return Presence(
-            self.name, self.site, addresses, idle, shown, self.labels, slot_w, self.features
+            self.name, self.site, addresses, idle, certificate, self.labels, slot_w, self.features
         )
 
 
 class Node:
-    """All decisions of one satellite or station. Pure, as `meshd/core` describes."""
+    """The sans-I/O state machine that does the networking and scheduling of one satellite or
+    station.
+
+    A node never blocks and performs no I/O; `meshd.core` describes how a driver runs it. The
+    `revision` argument selects the behaviour of an earlier release, so that its recordings replay.
+
+    Attributes:
+        set_aside: The original keys of the stored rows that were quarantined as unreadable.
+    """
 
     _addresses: tuple[str, ...] = ()
     _models: tuple[str, ...] = ()
@@ -185,61 +212,119 @@ class Node:
         self._deadlines: dict[Machine, Instant | None] = dict.fromkeys(self._machines)
         self._earliest: Instant | None = None
         self._touched: dict[Machine, None] = dict.fromkeys(self._machines)
-        """Machines that have had an event since their deadline was last read."""
+        """The machines that have handled an event since their deadline was last read."""
         self._commits = False
-        """Whether the present event has led to a row so far."""
+        """Whether the event being handled has produced a `Persist` effect so far."""
 
-    def _table(self, echo: Machine) -> dict[type, tuple[Machine, ...]]:
-        """The subscribers of each event, in order: the router before the machines that ask it."""
-        router, neighbours, forwarder = self.router, self.neighbours, self.forwarder
-        bootstrap = self.bootstrap
-        gossip, blobs, letters = self.gossip, self.blobs, self.letters
-        membership, scheduler, trust = self.membership, self.scheduler, self.trust
-        services = self.services
-        started = (trust, membership, gossip, blobs, neighbours, bootstrap, forwarder, letters)
+    def _table(self, echo: Machine) -> _Subscribers:
+        """Return the machines that receive each type of event, in the order of delivery.
+
+        The order matters: the router must see an event before the machines that query it.
+        """
+        return (
+            self._lifecycle_subscribers()
+            | self._link_subscribers()
+            | self._gossip_subscribers()
+            | self._transport_subscribers(echo)
+            | self._work_subscribers()
+        )
+
+    def _lifecycle_subscribers(self) -> _Subscribers:
+        """Return the subscribers to the events that start, configure and stop the node."""
         return {
-            Started: (*started, scheduler, services),
-            **dict.fromkeys((LinkUp, LinkDown, LinkFailed, AddressesChanged), (neighbours,)),
-            **dict.fromkeys((FrameReceived, SkyRulesChanged), (neighbours,)),
-            RecordsLoaded: (gossip,),
-            ModelsChanged: (),
-            StandingLinkRequested: (neighbours,),
-            BootstrapAddressChanged: (bootstrap,),
-            Draining: (forwarder, scheduler),
-            Leaving: (membership,),
-            PlanLoaded: (router, membership, neighbours),
-            RosterLoaded: (trust, router, membership, neighbours, gossip, scheduler),
-            LinkReady: (router, membership, bootstrap, forwarder, gossip),
-            LinkLost: (router, membership, bootstrap, forwarder, gossip),
-            MessageReceived: (),  # by the type of the message:
-            **dict.fromkeys((Packet, ExtendedPacket, Accepted, Refused), (forwarder,)),
-            **dict.fromkeys((Digest, Listing, Have, Ask, Records), (gossip,)),
-            Publish: (gossip,),
-            StatementAccepted: (trust, router, membership, neighbours, scheduler),
-            VerdictChanged: (router, scheduler),
-            TrustRevoked: (router, gossip, neighbours, membership, scheduler),
-            RoutesChanged: (forwarder, blobs, letters) if self._revision else (forwarder, blobs),
-            PayloadOffered: (forwarder,),
-            PayloadArrived: (forwarder, blobs, letters, scheduler, echo),
-            PayloadLost: (blobs, letters, scheduler),
-            PayloadAccepted: (blobs,),
-            **dict.fromkeys((LetterPosted, LetterTaken, StoreChanged), (letters,)),
-            JobSubmitted: (scheduler,),
-            JobCancelled: (scheduler,),
-            JobForgotten: (scheduler,),
-            **dict.fromkeys((ServiceWanted, ServiceRequested, ServiceEnded), (services,)),
-            ReportJob: (services,),
-            **dict.fromkeys((ShardFinished, ShardCheckpointed), (blobs, scheduler)),
-            ShardLogged: (scheduler,),
-            BlobStored: (blobs, scheduler),
-            **dict.fromkeys((BlobOpened, PieceWritten, BlobRejected, BlobKept), (blobs,)),
-            **dict.fromkeys((BlobWanted, BlobPushed), (blobs,)),
-            BlobUnwanted: (blobs,),
-            BlobFailed: (scheduler,),
+            Started: (
+                self.trust,
+                self.membership,
+                self.gossip,
+                self.blobs,
+                self.neighbours,
+                self.bootstrap,
+                self.forwarder,
+                self.letters,
+                self.scheduler,
+                self.services,
+            ),
+            RosterLoaded: (
+                self.trust,
+                self.router,
+                self.membership,
+                self.neighbours,
+                self.gossip,
+                self.scheduler,
+            ),
+            PlanLoaded: (self.router, self.membership, self.neighbours),
+            AddressesChanged: (self.neighbours,),
+            SkyRulesChanged: (self.neighbours,),
+            ModelsChanged: (),  # only changes the presence, which `handle` republishes
+            StoreChanged: (self.letters,),
+            Draining: (self.forwarder, self.scheduler),
+            Leaving: (self.membership,),
+        }
+
+    def _link_subscribers(self) -> _Subscribers:
+        """Return the subscribers to the events of links and to the messages that arrive on them."""
+        link_users = (self.router, self.membership, self.bootstrap, self.forwarder, self.gossip)
+        return {
+            **dict.fromkeys((LinkUp, LinkDown, LinkFailed, FrameReceived), (self.neighbours,)),
+            StandingLinkRequested: (self.neighbours,),
+            BootstrapAddressChanged: (self.bootstrap,),
+            LinkReady: link_users,
+            LinkLost: link_users,
+            MessageReceived: (),  # dispatched by the type of its message, in the next two entries
+            **dict.fromkeys((Packet, ExtendedPacket, Accepted, Refused), (self.forwarder,)),
+            **dict.fromkeys((Digest, Listing, Have, Ask, Records), (self.gossip,)),
+        }
+
+    def _gossip_subscribers(self) -> _Subscribers:
+        """Return the subscribers to the events of gossip, membership and trust."""
+        return {
+            RecordsLoaded: (self.gossip,),
+            Publish: (self.gossip,),
+            StatementAccepted: (
+                self.trust,
+                self.router,
+                self.membership,
+                self.neighbours,
+                self.scheduler,
+            ),
+            VerdictChanged: (self.router, self.scheduler),
+            TrustRevoked: (
+                self.router,
+                self.gossip,
+                self.neighbours,
+                self.membership,
+                self.scheduler,
+            ),
+        }
+
+    def _transport_subscribers(self, echo: Machine) -> _Subscribers:
+        """Return the subscribers to the events of packets, letters and blobs."""
+        route_users = (self.forwarder, self.blobs)
+        return {
+            RoutesChanged: (*route_users, self.letters) if self._revision else route_users,
+            PayloadOffered: (self.forwarder,),
+            PayloadArrived: (self.forwarder, self.blobs, self.letters, self.scheduler, echo),
+            PayloadLost: (self.blobs, self.letters, self.scheduler),
+            PayloadAccepted: (self.blobs,),
+            **dict.fromkeys((LetterPosted, LetterTaken), (self.letters,)),
+            **dict.fromkeys((BlobOpened, PieceWritten, BlobRejected, BlobKept), (self.blobs,)),
+            **dict.fromkeys((BlobWanted, BlobPushed, BlobUnwanted), (self.blobs,)),
+            BlobStored: (self.blobs, self.scheduler),
+            BlobFailed: (self.scheduler,),
+        }
+
+    def _work_subscribers(self) -> _Subscribers:
+        """Return the subscribers to the events of jobs, services and running shards."""
+        return {
+            **dict.fromkeys((JobSubmitted, JobCancelled, JobForgotten), (self.scheduler,)),
+            **dict.fromkeys((ServiceWanted, ServiceRequested, ServiceEnded), (self.services,)),
+            ReportJob: (self.services,),
+            **dict.fromkeys((ShardFinished, ShardCheckpointed), (self.blobs, self.scheduler)),
+            ShardLogged: (self.scheduler,),
         }
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
-        """Take one event; return the effects for the driver, in order."""
+        """Process one event at mission time `now`, and return the effects to perform, in order."""
         self._commits = False
         if isinstance(event, TimerFired):
             effects = self._wake(now)
@@ -265,7 +350,10 @@ class Node:
         return self._deliver(Publish(config.presence(self._addresses), PRESENCE_TTL_NS), now)
 
     def next_deadline(self) -> Instant | None:
-        """The earliest of all machines. Only machines that had an event can have another one."""
+        """Return the earliest time at which any machine needs `TimerFired`, or None.
+
+        Deadlines are cached, and reread only from the machines that have handled an event since.
+        """
         if self._touched:
             deadlines = self._deadlines
             for machine in self._touched:
@@ -276,14 +364,15 @@ class Node:
         return self._earliest
 
     def _is_due(self, machine: Machine, now: Instant) -> bool:
-        """Whether the deadline of a machine has come; read anew only if an event may have moved
-        it.
-        """
+        """Return whether a machine's deadline has passed, using the cached one if still valid."""
         touched = machine in self._touched
         at = machine.next_deadline() if touched else self._deadlines[machine]
         return at is not None and at <= now
 
     def _wake(self, now: Instant) -> list[Effect]:
+        """Deliver `TimerFired` to each machine whose deadline has passed, and return the
+        effects.
+        """
         effects: list[Effect] = []
         self.router.local_health.on_late_timer(max(0, now - (self.next_deadline() or now)))
         for machine in self._machines:
@@ -293,7 +382,7 @@ class Node:
         return effects
 
     def _deliver(self, event: Event, now: Instant) -> list[Effect]:
-        """Hand an event to its subscribers, and their signals to other machines in turn."""
+        """Pass an event to its subscribers, deliver their signals, and return the other effects."""
         joined: list[Effect] = []
         kind = type(event.message) if isinstance(event, MessageReceived) else type(event)
         for machine in self._subscribers[kind]:
@@ -304,11 +393,16 @@ class Node:
         return joined
 
     def _dispatch_signals(self, effects: list[Effect], now: Instant) -> list[Effect]:
-        """The effects in order, each signal replaced by the effects that it led to."""
+        """Deliver the signals among `effects`, depth first, and return what is left for the driver.
+
+        Each signal is replaced in the list by the effects that its subscribers produce. Signals
+        that applications also need are kept in the list.
+        """
         joined: list[Effect] = []
         for effect in effects:
             self._commits = self._commits or isinstance(effect, Persist)
-            # A packet in custody may leave with any later event, so it waits for the row.
+            # Once the forwarder has a packet, any later event may send it. A payload that follows
+            # a write therefore goes to the driver, which posts it back after the commit.
             waits = self._commits and isinstance(effect, PayloadOffered)
             if waits or type(effect) not in self._subscribers:
                 if type(effect) is Note:

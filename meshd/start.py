@@ -1,4 +1,4 @@
-"""The entry points of `meshd` and `meshsim`, which end quietly on Ctrl-C while they still load."""
+"""The entry points of `meshd` and `meshsim`, which handle Ctrl-C even during slow imports."""
 
 from __future__ import annotations
 
@@ -7,12 +7,12 @@ from importlib import import_module
 
 
 def main() -> None:
-    """`meshd`."""
+    """Run the `meshd` command."""
     enter("meshd.cli")
 
 
 def enter(package: str) -> None:
-    """Import a package and run its `main`; on Ctrl-C exit with 130, without a traceback."""
+    """Import a package and call its `main`. Exit with status 130 and no traceback on Ctrl-C."""
     try:
         import_module(package).main()
     except KeyboardInterrupt:

@@ -1,7 +1,8 @@
-"""Reads every row of a store before a node starts from it, and sets aside those it cannot use.
+"""Validates the rows of the store before a node starts, and quarantines the unreadable ones.
 
-Release 0.1.0 stored rows of other nodes unread, a later release may have left its own, and disks
-fail. Rows under unknown keys stay as they are.
+A row can be unreadable because release 0.1.0 stored rows from other nodes without validating them,
+because a later release wrote it, or because the disk has failed. Rows with unknown key prefixes are
+left untouched.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ from protocols.errors import UNREADABLE
 from protocols.record import Record
 
 SET_ASIDE_ROW = "set-aside/"
-"""In front of the key of such a row. No release reads it."""
+"""The prefix added to the key of a quarantined row. No release decodes rows under this prefix."""
 
 Rows: TypeAlias = tuple[tuple[str, bytes], ...]
 
@@ -65,23 +66,27 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     ),
     **dict.fromkeys((STANDING_ROW, BOOTSTRAP_ROW, CALLER_ROW), bytes.decode),
 }
+"""The decoder of a row's value for each key prefix. A decoder raises if the value is invalid."""
 
 _KEY_READERS: dict[str, Callable[[str], object]] = {
     MAIL_ROW: partial(int, base=16),
     RESULT_ROW: lambda rest: int(rest[rest.rindex("/") + 1 :]),
 }
+"""The parser of the rest of the key, for those key prefixes whose keys contain a number."""
 
 
 class CheckedRows(NamedTuple):
-    """The rows to start from, and the effects that move and report the others."""
+    """The result of validating the store: the usable rows, and what to do about the others."""
 
     usable: Rows
     effects: list[Effect]
+    """The effects that move each unreadable row to quarantine and log it."""
     set_aside: tuple[str, ...]
-    """The former keys of all rows that are set aside, also by earlier starts."""
+    """The original keys of all quarantined rows, including those from earlier starts."""
 
 
 def check_rows(rows: Rows) -> CheckedRows:
+    """Decode every stored row, and separate the usable rows from those to be quarantined."""
     faults = {key: why for key, value in rows if (why := _fault(key, value))} | _record_faults(rows)
     effects: list[Effect] = []
     for key, value in rows:
@@ -94,6 +99,7 @@ def check_rows(rows: Rows) -> CheckedRows:
 
 
 def _fault(key: str, value: bytes) -> str:
+    """Return the reason why a row cannot be decoded, or "" if it is valid."""
     table, slash, rest = key.partition("/")
     try:
         _KEY_READERS.get(table + slash, str)(rest)
@@ -104,7 +110,11 @@ def _fault(key: str, value: bytes) -> str:
 
 
 def _record_faults(rows: Rows) -> dict[str, str]:
-    """Of replicated jobs. A job goes on without an odd row, unless that is the job or its head."""
+    """Return the invalid rows of replicated jobs, as a mapping from key to reason.
+
+    A job normally continues without an invalid row. If that row is the job's definition or its Raft
+    state, all rows of the job are reported.
+    """
     records: dict[str, dict[str, tuple[str, bytes]]] = {}
     for key, value in rows:
         if key.startswith(GUARD_ROW):
@@ -120,6 +130,7 @@ def _record_faults(rows: Rows) -> dict[str, str]:
 
 
 def _faults_in(record: dict[str, bytes]) -> dict[str, str]:
+    """Return the invalid rows of one replicated job, as a mapping from row key to reason."""
     try:
         head = hard_states.decode(record.pop(HEAD_KEY, b""))
     except UNREADABLE as error:

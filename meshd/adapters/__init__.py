@@ -1,5 +1,6 @@
-"""Disk, network and keys: the parts of a daemon that make system calls.
+"""Adapters that connect a daemon's sans-I/O node to the network, the disk, its key and the clock.
 
-`libp2p/` carries links, `store.py` holds rows and `blob_store.py` blobs (all three are ports of
-`meshd/core/ports.py`). `identity.py` is the node's key; `clock.py` is mission time.
+`libp2p/` carries the links, `store.py` holds the key-value rows, `blob_store.py` holds the blobs,
+and `clock.py` provides mission time. Each implements an interface of `meshd/core/ports.py`.
+`identity.py` manages the node's key.
 """

@@ -1,6 +1,6 @@
-"""Parses addresses and node ids, without libp2p, so that the CLI starts fast.
+"""Parses network addresses and node ids without importing libp2p, so that the CLI starts fast.
 
-An address is what a daemon can dial: an IP address or a DNS name, a TCP port, and a node id.
+An address is a libp2p multiaddr made of an IP address or DNS name, a TCP port and a node id.
 """
 
 from __future__ import annotations
@@ -14,26 +14,39 @@ from protocols.errors import InputError
 from protocols.types import NodeId
 
 EXAMPLE = "/ip4/127.0.0.1/tcp/4001/p2p/12D3KooWAsYgiwNUWonytyTWzQ7DCJKrM3AqqYmVQzjABv6TTUrN"
+"""A valid address, shown as an example in error messages."""
 
 _ALPHABET = "123456789ABCDEFGHJKLMNPQRSTUVWXYZabcdefghijkmnopqrstuvwxyz"
-_VALUE_OF = {letter: value for value, letter in enumerate(_ALPHABET)}
+"""The 58 digits of the base58btc encoding, in order of value."""
 
-# Identity multihash (code 0, 36 bytes) of the protobuf PublicKey {1: Ed25519 (1), 2: 32 bytes}:
-# https://github.com/libp2p/specs/blob/master/peer-ids/peer-ids.md
+_VALUE_OF = {letter: value for value, letter in enumerate(_ALPHABET)}
+"""The numeric value of each base58btc digit."""
+
+
 _ED25519_PREFIX = bytes.fromhex("002408011220")
-_CID_PREFIX = bytes.fromhex("0172")  # version 1, libp2p-key
+"""The bytes that precede the Ed25519 public key in a libp2p peer id.
+
+A peer id is the identity multihash (code 0, 36 bytes) of the protobuf PublicKey {1: Ed25519 (1), 2:
+32 bytes}. See https://github.com/libp2p/specs/blob/master/peer-ids/peer-ids.md
+"""
+
+_CID_PREFIX = bytes.fromhex("0172")
+"""The bytes that start a peer id written as a CID: version 1 and the codec libp2p-key."""
 
 _HOST_AND_PORT = re.compile(r"(?:\[([^/]+)\]|([^/:]+)):([0-9]{1,9})(/.*)?")
+"""Pattern for the short address forms HOST:PORT and [IPV6]:PORT, with an optional /suffix."""
+
 _DNS_NAME = re.compile(r"(?=.{1,253}$)[A-Za-z0-9_]([A-Za-z0-9_.-]*[A-Za-z0-9])?")
+"""Pattern for a plausible DNS name of at most 253 characters."""
 
 
 def node_id_of(public_key: bytes) -> NodeId:
-    """The libp2p peer id, base58btc, of 32 bytes of an Ed25519 public key."""
+    """Return the node id (a libp2p peer id in base58btc) for a 32-byte Ed25519 public key."""
     return NodeId(_to_base58(_ED25519_PREFIX + public_key))
 
 
 def in_base58(text: str) -> NodeId:
-    """A node id in its other form, a CID (`bafz...`), as `12D3...`. Any other text stays."""
+    """Convert a node id from CID form (`bafz...`) to base58 (`12D3...`); leave other text as is."""
     with suppress(ValueError):
         raw = base64.b32decode(text[1:], casefold=True)
         if text.startswith(("b", "B")) and raw.startswith(_CID_PREFIX + _ED25519_PREFIX):
@@ -42,7 +55,11 @@ def in_base58(text: str) -> NodeId:
 
 
 def public_key_of(node: str) -> bytes:
-    """The 32 bytes of the Ed25519 key that a node id contains. InputError "bad-node-id"."""
+    """Extract the 32-byte Ed25519 public key that is embedded in a node id.
+
+    Raises:
+        InputError: "bad-node-id" if the text is not the base58 id of an Ed25519 key.
+    """
     raw = _from_base58(node)
     if raw is None or len(raw) != 38 or not raw.startswith(_ED25519_PREFIX):
         raise InputError(
@@ -54,16 +71,23 @@ def public_key_of(node: str) -> bytes:
 
 
 def parse_node_id(text: str) -> NodeId:
-    """A node id that a person gave, in either form. InputError "bad-node-id"."""
+    """Validate a node id in base58 or CID form, and return it in base58.
+
+    Raises:
+        InputError: "bad-node-id" if the text is not a node id.
+    """
     node = in_base58(text)
     public_key_of(node)
     return node
 
 
 def split_address(text: str) -> tuple[NodeId | None, str]:
-    """The node id in an address, if there is one, and the address without it.
+    """Split an address into its node id, or None if it has none, and the multiaddr without the id.
 
-    HOST:PORT stands for its multiaddr. InputError "bad-address" names the part that is wrong.
+    HOST:PORT is accepted as shorthand for the corresponding TCP multiaddr.
+
+    Raises:
+        InputError: "bad-address", with a message that names the invalid part.
     """
     short = _HOST_AND_PORT.fullmatch(text)
     whole = multiaddr_of(short[1] or short[2], int(short[3])) + (short[4] or "") if short else text
@@ -81,7 +105,7 @@ def split_address(text: str) -> tuple[NodeId | None, str]:
     if not rest:
         return None, where
     if len(rest) != 2 or rest[0] != "p2p":
-        raise _bad(text, f"after the port only /p2p/ID may stand, not {'/' + '/'.join(rest)!r}")
+        raise _bad(text, f"after the port only /p2p/ID may follow, not {'/' + '/'.join(rest)!r}")
     try:
         node = parse_node_id(rest[1])
     except InputError as error:
@@ -90,9 +114,10 @@ def split_address(text: str) -> tuple[NodeId | None, str]:
 
 
 def validate_address(text: str) -> tuple[NodeId, str]:
-    """The node id and the multiaddr, with /p2p/ID, of an address that a user gave.
+    """Validate an address from a user, and return its node id and full multiaddr with /p2p/ID.
 
-    InputError "bad-address", or "address-without-id" if it has no /p2p/ID.
+    Raises:
+        InputError: "bad-address" if it is malformed, or "address-without-id" if it lacks /p2p/ID.
     """
     node, where = split_address(text.strip())
     if node is None:
@@ -105,13 +130,13 @@ def validate_address(text: str) -> tuple[NodeId, str]:
 
 
 def multiaddr_of(host: str, port: int) -> str:
-    """Of an IP address or a name."""
+    """Return the TCP multiaddr for a port on a host, which is an IP address or a DNS name."""
     kind = "ip6" if ":" in host else "ip4" if host.replace(".", "").isdigit() else "dns"
     return f"/{kind}/{host}/tcp/{port}"
 
 
 def host_and_port(address: str) -> tuple[str, int]:
-    """Of a multiaddr that was checked."""
+    """Return the host and the TCP port of a multiaddr that has already been validated."""
     _, _, host, _, port, *_ = address.split("/")
     return host, int(port)
 

@@ -48,7 +48,7 @@ def write_atomically(path: Path, data: bytes, mode: int = 0o600) -> None:
     Raises:
         MeshError: "unwritable-file" if the file cannot be written.
     """
-    # The next write reuses a draft with a fixed name, so crashes cannot fill a home with drafts.
+    # The temporary file has a fixed name, so repeated crashes leave at most one behind.
     draft = path.parent / f".{path.name}.new"
     try:
         with replacing_file(path, mode, draft) as file:
@@ -61,7 +61,7 @@ def write_atomically(path: Path, data: bytes, mode: int = 0o600) -> None:
 
 
 def fsync_path(path: Path) -> None:
-    """Force a file, or a folder's names, to the disk."""
+    """Flush a file's content, or a folder's directory entries, to disk with fsync."""
     descriptor = os.open(path, os.O_RDONLY)
     try:
         os.fsync(descriptor)
@@ -70,5 +70,5 @@ def fsync_path(path: Path) -> None:
 
 
 def unwritable_error(path: Path, error: OSError) -> MeshError:
-    """The error for a file that cannot be written."""
+    """Return an "unwritable-file" error that gives the path and the operating system's reason."""
     return MeshError("unwritable-file", f"cannot write {path}: {error.strerror}")

@@ -1,14 +1,15 @@
-"""Blobs on disk, named by their hash: complete and verified, or absent.
+"""A content-addressed blob store on disk, which exposes a blob only once it is verified.
 
-A blob is kept until it is released. A released blob, marked by a file `<cid>.released`, stays as a
-cache until room is needed: the least recently used is deleted first. The pieces of an unfinished
-blob are in `partial/` (`partial_blob.py`) and survive a restart; those that no fetch uses are
-deleted after the cache. Files have mode 0600.
+A blob stays until it is released. A released blob is marked by a file `<cid>.released` and remains
+as a cache entry, subject to least-recently-used eviction when space is needed. The pieces of
+incomplete blobs are in `partial/` (see `partial_blob.py`) and survive a restart. Incomplete blobs
+that are not being downloaded are evicted after the cached ones. All files have mode 0600.
 
-A small blob may wait in memory (`hold`) until `flush` writes all that wait (`small_blobs.py`).
+Small blobs can be buffered in memory with `hold`, so that `flush` makes many of them durable with
+one sync (see `small_blobs.py`).
 
-Several threads may use a store. Reading, writing, hashing and syncing happen outside its lock, and
-for unfinished blobs in one thread, the driver's.
+A store may be used from several threads. Reading, writing, hashing and syncing happen outside its
+lock. Only one thread, the driver's, may do these for incomplete blobs.
 """
 
 from __future__ import annotations
@@ -33,25 +34,33 @@ from protocols.errors import MeshError
 from protocols.types import Cid
 
 PARTIALS_MAX = 256
+"""Default maximum number of incomplete blobs in the store."""
+
 _READ_BYTES = 1 << 20
+"""Number of bytes read at a time when a file is hashed."""
+
 _RELEASED = ".released"
+"""The suffix of the empty marker file that records that a blob may be evicted."""
 
 
 class BlobStore:
-    """`BlobPort` over one folder of at most `bytes_max` bytes, unfinished blobs included."""
+    """A `BlobPort` that stores up to `bytes_max` bytes, including incomplete blobs, in
+    one folder.
+    """
 
     def __init__(self, folder: Path, bytes_max: int, partials_max: int = PARTIALS_MAX) -> None:
         self.folder = folder
         self.bytes_max = bytes_max
         self.partials_max = partials_max
         self._blobs: dict[Cid, _Blob] = {}
-        """Least recently used first."""
+        """All complete blobs, ordered from the least to the most recently used."""
         self._partials: dict[Cid, PartialBlob] = {}
-        """Oldest first."""
+        """All incomplete blobs, oldest first."""
         self._lock = threading.RLock()
         self._unflushed: dict[Cid, bytes] = {}
+        """The content of the small blobs that are buffered in memory until the next flush."""
         self._dropped: dict[Cid, None] = {}
-        """Small blobs whose durable copies go with the next flush."""
+        """The deleted small blobs whose copies in SQLite the next flush must remove."""
         self._small = SmallBlobs(folder / "small.sqlite")
         self._flushing = threading.Lock()
         self._bytes = 0
@@ -59,7 +68,11 @@ class BlobStore:
         self._names = itertools.count()
 
     def open(self) -> None:
-        """On first use create or read the folder. Raises MeshError "store-failed"."""
+        """Create the folder or index its content, unless that has been done already.
+
+        Raises:
+            MeshError: "store-failed" if the folder cannot be used.
+        """
         if self._opened:
             return
         try:
@@ -69,10 +82,12 @@ class BlobStore:
             raise MeshError("store-failed", message) from error
         self._opened = True
 
-    # --- the port ---
+    # --- BlobPort ---
 
     def read(self, cid: Cid, offset: int, length: int) -> bytes | None:
-        """Up to `length` bytes from `offset`; None if the blob is not here or ends before."""
+        """Return up to `length` bytes of a blob, or None if it is missing or `offset` is
+        invalid.
+        """
         blob = self._find(cid)
         if blob is None or not 0 <= offset <= blob.size or length < 0:
             return None
@@ -84,12 +99,15 @@ class BlobStore:
                 return os.pread(file, min(length, blob.size - offset), offset)
             finally:
                 os.close(file)
-        except OSError:  # the file was removed: a blob that cannot be read does not exist
+        except OSError:  # the file was probably deleted; treat the blob as missing
             self._forget(cid)
             return None
 
     def resume(self, cid: Cid) -> tuple[int | None, tuple[tuple[int, int], ...]]:
-        """Open an unfinished blob; returns its size and the intervals held."""
+        """Reopen an incomplete blob, and return its total size and the byte ranges on disk.
+
+        The result is `(None, ())` if no part of the blob is stored.
+        """
         with self._lock:
             self.open()
             partial = self._partials.pop(cid, None)
@@ -108,7 +126,7 @@ class BlobStore:
         return resumed.size, resumed.held
 
     def close(self, cid: Cid, *, keep: bool) -> None:
-        """End the fetch of a blob. With `keep`, its pieces stay until room is needed."""
+        """End the download of a blob. With `keep`, its pieces stay until space is needed."""
         partial = self._partials.get(cid)
         if partial is not None and keep:
             partial.close()
@@ -116,11 +134,15 @@ class BlobStore:
             self._drop_partial(cid)
 
     def write(self, cid: Cid, offset: int, data: bytes, size: int) -> str:
-        """Store a piece: "partial", "stored" (complete, verified, synced), or an error code.
+        """Store a piece of a blob whose total length is `size`.
 
-        Codes: "bad-cid", "bad-piece" (out of range, empty, or another size than before),
-        "blob-too-large", "store-full", "store-failed" (the disk), "hash-mismatch" (all pieces are
-        dropped). Bytes that came before are not overwritten; a repeated piece does nothing.
+        Bytes already stored are never overwritten, so writing the same piece twice is harmless.
+
+        Returns:
+            "partial" if pieces are still missing, "stored" if the blob is complete, verified and
+                synced, or an error code: "bad-cid"; "bad-piece" if the piece is empty or out of
+                range or `size` differs from before; "blob-too-large"; "store-full"; "store-failed"
+                for a disk error; or "hash-mismatch", in which case all pieces are discarded.
         """
         try:
             cids.check(cid)
@@ -145,7 +167,7 @@ class BlobStore:
             return "stored" if self.has(cid) else "store-failed"
 
     def release(self, cid: Cid) -> None:
-        """Nothing here needs the blob any more: it may be deleted when room is needed."""
+        """Mark a blob as no longer needed, so that it may be evicted. Discard it if incomplete."""
         self._drop_partial(cid)
         with self._lock:
             blob = self._find(cid)
@@ -154,11 +176,15 @@ class BlobStore:
             if cid in self._unflushed and not blob.users:
                 return self._forget(cid)
             blob.released = True
-            with contextlib.suppress(OSError):  # then only kept longer
+            with contextlib.suppress(OSError):  # without the marker it is only kept longer
                 self._released_mark(cid).touch(0o600)
 
     def hold(self, data: bytes) -> Cid:
-        """Keep a small blob in memory until the next `flush`. Raises as `prepare`."""
+        """Buffer a small blob in memory until the next `flush`, and return its content id.
+
+        Raises:
+            MeshError: "blob-too-large" or "store-full" if the blob does not fit.
+        """
         cid = cids.cid_of(data)
         with self._lock:
             if self._find(cid) is not None:
@@ -173,10 +199,15 @@ class BlobStore:
 
     @property
     def has_unflushed(self) -> bool:
+        """Whether any small blobs are buffered in memory and not yet on disk."""
         return bool(self._unflushed)
 
     def flush(self) -> None:
-        """Return once all blobs held so far are on disk. Raises StoreBlocked."""
+        """Write all blobs that `hold` has buffered, and return once they are durable.
+
+        Raises:
+            StoreBlocked: "disk-full" if the blobs cannot be written.
+        """
         with self._flushing:
             with self._lock:
                 blobs = dict(self._unflushed)
@@ -193,11 +224,13 @@ class BlobStore:
             with self._lock:
                 for cid in blobs:
                     if self._unflushed.pop(cid, None) is None and cid not in self._blobs:
-                        self._path(cid).unlink(missing_ok=True)  # released meanwhile
+                        self._path(cid).unlink(missing_ok=True)  # released during the flush
                         self._dropped[cid] = None
 
     def are_on_disk(self, names: Iterable[Cid]) -> bool:
-        """Whether `using` finds their files without a `flush`."""
+        """Return whether none of these blobs awaits a `flush`, so that `using` finds
+        their files.
+        """
         return not any(cid in self._unflushed for cid in names)
 
     def _write_small(self, cid: Cid, data: bytes) -> None:
@@ -211,7 +244,11 @@ class BlobStore:
     # --- whole blobs ---
 
     def put(self, data: bytes) -> Cid:
-        """Store a complete blob. Raises MeshError with the codes of `write`."""
+        """Store a complete blob and return its content id.
+
+        Raises:
+            MeshError: The blob cannot be stored. The code is one that `write` would return.
+        """
         cid = cids.cid_of(data)
         self._drop_partial(cid)
         code = self.write(cid, 0, data, len(data))
@@ -220,6 +257,7 @@ class BlobStore:
         return cid
 
     def get(self, cid: Cid) -> bytes | None:
+        """Return the whole content of a blob, or None if it is missing or incomplete."""
         size = self.size(cid)
         return None if size is None else self.read(cid, 0, size)
 
@@ -231,13 +269,16 @@ class BlobStore:
         return None if blob is None else blob.size
 
     def cids(self) -> tuple[Cid, ...]:
-        """Every complete blob, in order."""
+        """Return the content ids of all complete blobs, sorted."""
         with self._lock:
             self.open()
             return tuple(sorted(self._blobs))
 
     def view(self) -> tuple[tuple[Cid, int, bool], ...]:
-        """Every complete blob: (cid, size, not released). Does not count as a use."""
+        """Return (cid, size, pinned) for every complete blob, without affecting the eviction order.
+
+        A blob is pinned unless it has been released.
+        """
         with self._lock:
             self.open()
             blobs = self._blobs
@@ -245,13 +286,17 @@ class BlobStore:
 
     @property
     def bytes_used(self) -> int:
-        """Complete blobs, and the declared sizes of unfinished ones."""
+        """The total size of all blobs, with incomplete ones counted at their full declared size."""
         self.open()
         return self._bytes
 
     @contextmanager
     def using(self, *names: Cid) -> Iterator[tuple[Path, ...]]:
-        """The files of these blobs, not deleted inside the context. Raises "blob-missing"."""
+        """Yield the file paths of the given blobs, and protect them from eviction meanwhile.
+
+        Raises:
+            MeshError: "blob-missing" if one of the blobs is not in the store.
+        """
         with self._lock:
             for cid in names:
                 if self._find(cid) is None:
@@ -267,9 +312,13 @@ class BlobStore:
                     blob.users -= 1
 
     def prepare(self, sizes: Mapping[Cid, int]) -> list[Cid]:
-        """Make room for those of these blobs that are missing, and return them; keep the others.
+        """Make room for a set of blobs, pin those already stored, and return the missing ones.
 
-        Raises MeshError "blob-too-large" or "store-full".
+        Args:
+            sizes: The size in bytes of each blob in the set.
+
+        Raises:
+            MeshError: "blob-too-large" or "store-full" if the missing blobs do not fit.
         """
         with self._lock:
             here = [cid for cid in sizes if self.has(cid)]
@@ -283,14 +332,20 @@ class BlobStore:
             return missing
 
     def fresh_path(self) -> Path:
-        """A new file name in this folder, for `adopt`."""
+        """Return an unused path in the store's folder, where a file for `adopt` can be written."""
         self.open()
         return self.folder / "partial" / f"new-{next(self._names)}"
 
     def adopt(self, path: Path, cid: Cid, size: int) -> None:
-        """Take over a file from `fresh_path`, named and synced by `name_file`.
+        """Move a finished file into the store as a blob.
 
-        Raises MeshError with the codes of `write`.
+        Args:
+            path: The file, at a path from `fresh_path`.
+            cid: The content id that `name_file` returned for it. `name_file` also syncs the file.
+            size: The size that `name_file` returned.
+
+        Raises:
+            MeshError: The blob cannot be stored. The code is one that `write` would return.
         """
         if cid in self._unflushed:
             self.flush()
@@ -311,7 +366,7 @@ class BlobStore:
             message = f"cannot keep a blob in {self.folder}: {error.strerror}"
             raise MeshError("store-failed", message) from error
 
-    # --- inside ---
+    # --- internals ---
 
     def _refusal(self, code: str, size: int) -> MeshError:
         message = f"cannot keep a blob of {size:,} bytes in {self.folder}"
@@ -332,7 +387,7 @@ class BlobStore:
             if _is_cid(path.name) and path.with_name(path.name + HELD).exists():
                 self._keep_partial(Cid(path.name), path)
             elif not (path.name.endswith(HELD) and path.with_suffix("").exists()):
-                path.unlink(missing_ok=True)  # its journal was removed with it
+                path.unlink(missing_ok=True)  # a leftover that cannot be resumed
         for data in self._small.load():
             path = self._path(cid := cids.cid_of(data))
             if not path.exists() or path.read_bytes() != data:
@@ -347,7 +402,7 @@ class BlobStore:
             self._bytes += size
 
     def _keep_partial(self, cid: Cid, path: Path) -> None:
-        """An unfinished blob of an earlier run: it is read when it is fetched again."""
+        """Register an incomplete blob from an earlier run. Its data is checked when it resumes."""
         partial = PartialBlob.find(path)
         if partial is None or len(self._partials) >= self.partials_max:
             PartialBlob(path, 0).drop()
@@ -402,6 +457,10 @@ class BlobStore:
         return ""
 
     def _make_room(self, size: int, written: int = 0) -> str:
+        """Evict blobs until `size` more bytes fit, and return "", or an error code if they cannot.
+
+        `written` is the number of those bytes that are already on the disk.
+        """
         if size > self.bytes_max:
             return "blob-too-large"
         beyond_disk = size - written + BLOBS_RESERVE_BYTES - free_bytes(self.folder)
@@ -464,10 +523,11 @@ class _Blob:
     size: int
     released: bool = False
     users: int = 0
+    """Number of open `using` blocks that protect the blob from eviction."""
 
 
 def name_file(path: Path) -> tuple[Cid, int]:
-    """The cid and size of a file, which is synced to disk; runs in any thread."""
+    """Hash a file, sync it to disk, and return its content id and size. Safe in any thread."""
     hasher = cids.Hasher()
     size = 0
     with path.open("rb") as file:

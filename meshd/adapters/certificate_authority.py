@@ -1,4 +1,4 @@
-"""The certificate authority of an operator: its key, and the certificates it issued and revoked."""
+"""An operator's certificate authority, which issues and revokes the certificates of nodes."""
 
 from __future__ import annotations
 
@@ -16,15 +16,20 @@ from protocols.record import Body, Record, Statement, sign
 from protocols.types import HOUR, Duration, Instant, NodeId
 
 KEY = "operator.key"
+"""The name of the file in the operator's folder that holds the private key."""
+
 CARD = "operator.toml"
+"""The name of the public trust file that nodes load in order to trust this operator."""
+
 BOOK = "certificates.json"
+"""The name of the file that records every certificate that the operator has issued."""
 
 REVOCATIONS_TTL_NS = 3_650 * 24 * HOUR
-"""Longer than any certificate should last."""
+"""Time to live of a revocation list: ten years, longer than any certificate should be valid."""
 
 
 class IssuedCertificate(msgspec.Struct, frozen=True):
-    """One certificate that was signed, and whether it was revoked later."""
+    """The operator's record of one certificate that it has signed, and whether it is revoked."""
 
     serial: int
     node: NodeId
@@ -36,15 +41,21 @@ class IssuedCertificate(msgspec.Struct, frozen=True):
 
 
 class IssuedCertificates(msgspec.Struct, frozen=True):
-    """The file of an operator: no serial and no sequence may be used twice."""
+    """The operator's persistent record, which ensures that no serial or sequence number
+    is reused.
+    """
 
     name: str
     sequence: int = 0
+    """The sequence number of the last gossip statement that the operator signed."""
     certificates: tuple[IssuedCertificate, ...] = ()
 
 
 class CertificateAuthority:
-    """One operator. `init` creates its folder, `open` reads it. The key stays in the folder."""
+    """The certificate authority of one operator, whose key and records are in one folder.
+
+    Use `init` to create the folder, or `open` to load an existing one.
+    """
 
     def __init__(self, folder: Path, identity: Identity, book: IssuedCertificates) -> None:
         self.folder = folder
@@ -57,7 +68,16 @@ class CertificateAuthority:
 
     @classmethod
     def init(cls, folder: Path, name: str, satellites: tuple[str, ...]) -> CertificateAuthority:
-        """Create an operator. Raises MeshError "operator-exists" or "unwritable-file"."""
+        """Create a folder with a new operator key, a trust file and an empty certificate record.
+
+        Args:
+            folder: The folder to create or use.
+            name: The operator's display name.
+            satellites: Patterns for the names of the operator's satellites, for the trust file.
+
+        Raises:
+            MeshError: "operator-exists" if the folder already has a key, or "unwritable-file".
+        """
         if (folder / KEY).exists():
             message = f"{folder} holds an operator already; choose another folder"
             raise MeshError("operator-exists", message)
@@ -75,22 +95,33 @@ class CertificateAuthority:
 
     @classmethod
     def open(cls, folder: Path) -> CertificateAuthority:
-        """Raises NotFound "no-operator"; MeshError "key-permissions", "key-corrupt", "bad-book"."""
+        """Load the operator from an existing folder.
+
+        Raises:
+            NotFound: "no-operator" if the folder has no operator key.
+            MeshError: "key-permissions" or "key-corrupt" if the key is unusable, or "bad-book" if
+                the certificate record cannot be read.
+        """
         if not (folder / KEY).exists():
-            message = f"{folder} holds no operator; meshd operator init makes one"
+            message = f"{folder} holds no operator; create one with meshd operator init"
             raise NotFound("no-operator", message)
         identity = load(folder / KEY)
         try:
             book = msgspec.json.decode((folder / BOOK).read_bytes(), type=IssuedCertificates)
         except (OSError, msgspec.DecodeError) as error:
-            message = f"cannot read {folder / BOOK}: {error}; restore it: serials must not repeat"
+            advice = "restore it from a backup, because serial numbers must never be reused"
+            message = f"cannot read {folder / BOOK}: {error}; {advice}"
             raise MeshError("bad-book", message) from None
         return cls(folder, identity, book)
 
     def certify(
         self, node: NodeId, site: str, roles: tuple[str, ...], begin: Instant, lifetime_ns: Duration
     ) -> tuple[SignedCertificate, IssuedCertificate]:
-        """Sign a certificate. Its serial is on disk before this returns."""
+        """Issue a certificate for a node, and return it together with the operator's record of it.
+
+        The certificate is valid for `lifetime_ns` from `begin`. Its serial number is saved to disk
+        before it is signed.
+        """
         serial = max((issued.serial for issued in self.book.certificates), default=0) + 1
         issued = IssuedCertificate(serial, node, site, roles, begin, begin + lifetime_ns)
         certificates = (*self.book.certificates, issued)
@@ -99,9 +130,18 @@ class CertificateAuthority:
         return seal(plain, self._identity.sign), issued
 
     def revoke(self, which: str, now: Instant) -> tuple[Record, tuple[IssuedCertificate, ...]]:
-        """Revoke the certificate with a serial, or all of a node; returns the signed revocations.
+        """Revoke one certificate, or all certificates of a node.
 
-        Raises NotFound "unknown-certificate", InputError "revocations-full".
+        Args:
+            which: A serial number or a node id.
+            now: The issue time of the new revocation list.
+
+        Returns:
+            The signed revocation list, and the certificates that matched.
+
+        Raises:
+            NotFound: "unknown-certificate" if no certificate matches.
+            InputError: "revocations-full" if the list would be too long.
         """
         matching = [
             issued
@@ -120,7 +160,11 @@ class CertificateAuthority:
         return self.revocations(now), tuple(matching)
 
     def revocations(self, now: Instant) -> Record:
-        """All revocations of unexpired certificates, signed with the next sequence."""
+        """Sign and return a new revocation list of all revoked certificates that have not expired.
+
+        Raises:
+            InputError: "revocations-full" if there are more than `REVOKED_MAX` of them.
+        """
         revoked_serials = (
             issued.serial
             for issued in self.book.certificates
@@ -128,14 +172,14 @@ class CertificateAuthority:
         )
         serials = tuple(sorted(revoked_serials))
         if len(serials) > REVOKED_MAX:
-            message = f"{len(serials)} certificates are revoked, at most {REVOKED_MAX} may be"
+            message = f"{len(serials)} certificates are revoked; the limit is {REVOKED_MAX}"
             raise InputError("revocations-full", message)
         return self.sign_statements((Revocations(serials),), now, REVOCATIONS_TTL_NS)[0]
 
     def sign_statements(
         self, bodies: tuple[Body, ...], now: Instant, ttl_ns: Duration
     ) -> tuple[Record, ...]:
-        """Sign statements of the operator, with sequences that are on disk before this returns."""
+        """Sign gossip statements as the operator, after saving their sequence numbers to disk."""
         first = self.book.sequence + 1
         self._keep(msgspec.structs.replace(self.book, sequence=self.book.sequence + len(bodies)))
         return tuple(
@@ -144,7 +188,7 @@ class CertificateAuthority:
         )
 
     def seed(self) -> bytes:
-        """The 32 secret bytes, from which capabilities are made."""
+        """Return the operator's 32-byte private key seed, which is needed to issue capabilities."""
         return self._identity.seed()
 
     def _keep(self, book: IssuedCertificates) -> None:
@@ -153,4 +197,4 @@ class CertificateAuthority:
 
 
 def _quoted(text: str) -> str:
-    return msgspec.json.encode(text).decode()  # a basic string of TOML, too
+    return msgspec.json.encode(text).decode()  # a JSON string is also a valid TOML basic string

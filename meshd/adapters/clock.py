@@ -1,4 +1,4 @@
-"""The mission clock of a daemon: UTC, or simulated time that several processes share."""
+"""The mission clock of a daemon, which is UTC or a simulated time that processes can share."""
 
 from __future__ import annotations
 
@@ -12,27 +12,49 @@ from protocols.errors import InputError
 from protocols.types import MINUTE, SECOND, Duration, Instant
 
 _UNIX_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+"""The origin from which instants are counted, 1970-01-01 00:00 UTC."""
+
 _WITH_SLEEP = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-_TIME_ERROR = 5  # sys/timex.h
-_TIMEX_BYTES = 512  # more than a struct timex has anywhere
+"""The id of a monotonic system clock that keeps running while the machine is suspended."""
+
+_TIME_ERROR = 5
+"""The result by which ntp_adjtime(2) reports an unsynchronised clock (see sys/timex.h)."""
+
+_TIMEX_BYTES = 512
+"""A buffer size that is large enough for `struct timex` on every platform."""
 
 SLEW_MAX_NS = MINUTE
-"""A step back that is waited out. Other nodes refuse statements from further ahead."""
+"""The largest backward step of UTC that the clock absorbs by slewing (running slower).
+
+Other nodes reject statements whose timestamps are further in the future than this.
+"""
 
 
 def monotonic_with_sleep_ns() -> int:
-    """Unlike `time.monotonic_ns` it goes on while the machine sleeps, on Linux and on macOS."""
+    """Return monotonic time in nanoseconds, including time spent suspended, on Linux and macOS.
+
+    `time.monotonic_ns` stops while the machine is suspended.
+    """
     return time.clock_gettime_ns(_WITH_SLEEP)
 
 
 class MissionClock:
-    """`now` = epoch + (real - anchor) * speed, and never goes back.
+    """A clock that never runs backwards and reads `epoch + (real - anchor_real) * speed`.
 
-    Without an epoch and at speed 1 it follows UTC: forward at once; back by running at half its
-    speed until UTC has caught up, unless it `is_lost`. Otherwise real time is UTC as read once,
-    continued by the monotonic clock. `epoch` None starts at real time; `anchor_real` None anchors
-    there too.
-    Processes with the same epoch, anchor and speed share one mission time.
+    With no epoch and a speed of 1, the clock follows UTC. It follows a forward step at once, and
+    absorbs a backward step by running at half speed until UTC has caught up. It does not follow a
+    backward step larger than `SLEW_MAX_NS`, which `is_lost` reports.
+
+    With any other setting, UTC is read once and real time then advances with the monotonic clock.
+    Processes that use the same epoch, anchor and speed share the same mission time.
+
+    Args:
+        epoch: The mission time at the anchor. By default it equals the anchor.
+        speed: The number of mission seconds per real second.
+        anchor_real: The real time at which mission time equals `epoch`. The default is now.
+
+    Raises:
+        InputError: "bad-speed" if the speed is not a finite, positive number.
     """
 
     def __init__(
@@ -55,16 +77,16 @@ class MissionClock:
         self.epoch: Instant = anchor if epoch is None else epoch
         self.anchor_real: Instant = anchor
         self.speed = speed
-        # Exact integers: a float loses 64 ns at today's date, and could go back by as much.
-        self._up, self._down = float(speed).as_integer_ratio()
+        # Use an exact fraction: float rounding at today's timestamps could set time back by 64 ns.
+        self._numerator, self._denominator = float(speed).as_integer_ratio()
 
     def now(self) -> Instant:
-        """Mission time."""
+        """Return the current mission time in nanoseconds."""
         since_anchor = self.real() - self.anchor_real
-        return self.epoch + since_anchor * self._up // self._down
+        return self.epoch + since_anchor * self._numerator // self._denominator
 
     def real(self) -> Instant:
-        """Real time, which never goes back."""
+        """Return real time in nanoseconds since 1970, adjusted so that it never decreases."""
         monotonic = self._monotonic_ns()
         passed_ns = monotonic - self._last_monotonic
         real = self._last_real + passed_ns
@@ -77,50 +99,60 @@ class MissionClock:
         return real
 
     def ahead_ns(self) -> Duration:
-        """How far it is ahead of the UTC that it follows."""
+        """Return how far this clock is ahead of the system's UTC, or 0 if it does not
+        follow UTC.
+        """
         return max(0, self.real() - self._time_ns()) if self.follows_utc else 0
 
     def is_lost(self) -> bool:
-        """Whether UTC was set back by more than is waited out."""
+        """Return whether UTC has been set back by more than `SLEW_MAX_NS`, too far to slew."""
         return self.ahead_ns() > SLEW_MAX_NS
 
     def real_seconds_until(self, instant: Instant) -> float:
-        """Real seconds until a mission instant (0 when past), rounded up."""
+        """Return the real seconds until a mission time, rounded up, or 0 if it has passed."""
         wait = instant - self.now()
         if wait <= 0:
             return 0.0
-        return math.nextafter(-(-wait * self._down // self._up) / SECOND, math.inf)
+        return math.nextafter(-(-wait * self._denominator // self._numerator) / SECOND, math.inf)
 
 
 def is_synchronised() -> bool:
-    """Whether the kernel holds its clock for synchronised (ntp_adjtime(2)), or will not say."""
+    """Return False if the kernel reports an unsynchronised clock through ntp_adjtime(2).
+
+    The result is True if the clock is synchronised or its state cannot be queried.
+    """
     library = ctypes.CDLL(None)
     ask = getattr(library, "ntp_adjtime", None) or getattr(library, "adjtimex", None)
     return ask is None or ask(ctypes.create_string_buffer(_TIMEX_BYTES)) != _TIME_ERROR
 
 
 def parse_instant(text: str) -> Instant:
-    """Nanoseconds of an ISO 8601 time that states its zone. InputError "bad-time"."""
+    """Convert an ISO 8601 time with a time zone to nanoseconds since 1970.
+
+    Raises:
+        InputError: "bad-time" if the text is malformed or has no time zone.
+    """
     try:
         moment = datetime.fromisoformat(text.strip())
     except ValueError as error:
         raise _bad_time(text, str(error)) from error
     if moment.tzinfo is None:
-        raise _bad_time(text, "it states no zone")
+        raise _bad_time(text, "it has no time zone")
     return (moment - _UNIX_EPOCH) // timedelta(microseconds=1) * 1000
 
 
 def parse_epoch(text: str) -> tuple[Instant, Instant | None]:
-    """`MISSION[@REAL]`: the start of the mission and, if given, its real instant.
+    """Parse `MISSION[@REAL]` into the mission epoch and its real-time anchor, or None if omitted.
 
-    InputError "bad-time".
+    Raises:
+        InputError: "bad-time" if either part is not an ISO 8601 time with a time zone.
     """
     mission, at, real = text.partition("@")
     return parse_instant(mission), parse_instant(real) if at else None
 
 
 def format_epoch(mission: Instant, real: Instant) -> str:
-    """What `parse_epoch` reads, to the microsecond."""
+    """Format a mission epoch and its real-time anchor as `MISSION@REAL`, to the microsecond."""
     moments = (_UNIX_EPOCH + timedelta(microseconds=ns // 1000) for ns in (mission, real))
     return "@".join(moment.isoformat().replace("+00:00", "Z") for moment in moments)
 

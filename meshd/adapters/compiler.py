@@ -1,6 +1,6 @@
-"""Compiles the kernels at first use, with progress, before any clock runs.
+"""Compiles the Numba kernels ahead of their first use, so that compilation delays no timer.
 
-`python -m meshd.adapters.compiler` does it at installation.
+The installation does this by running `python -m meshd.adapters.compiler`.
 """
 
 from __future__ import annotations
@@ -20,26 +20,30 @@ from meshd.watchdog import REPORT_S
 
 
 def compile_kernels(report: Callable[[str], None]) -> None:
-    """Return once no kernel is left to compile. `report` gets lines for people meanwhile."""
+    """Compile all Numba kernels unless they are cached, passing progress messages to `report`."""
     if is_warm():
         return
     if cache_folder() is None:
         report(
             "warning: every start compiles the kernels, since no cache can be written to "
-            f"{' or '.join(map(str, cache_roots()))}; name a folder in NUMBA_CACHE_DIR"
+            f"{' or '.join(map(str, cache_roots()))}; set NUMBA_CACHE_DIR to a writable folder"
         )
-    report("compiling the kernels for this processor: about a minute of its time")
+    report("compiling the kernels for this processor: about a minute of CPU time")
     with _progress(report):
         if cache_folder() is not None:
             _compile_in_children()
-        warm_up.compile_all()  # loads what they have cached, and compiles the rest
-    if cached_kernels() >= all_kernels().keys():  # not on a full disk
+        warm_up.compile_all()  # loads what the children have cached, and compiles the rest
+    if cached_kernels() >= all_kernels().keys():  # false if the disk was full
         mark_warm()
     report("the kernels are compiled")
 
 
 def _compile_in_children() -> None:
-    """Other processes use a second core, end at once on Ctrl-C, and give their memory back."""
+    """Fill the kernel cache from child processes.
+
+    Child processes can use a second core, stop at once on Ctrl-C, and release the compiler's memory
+    when they exit.
+    """
     halves = (warm_up.compile_plans, warm_up.compile_routes)
     with ExitStack() as stack:
         children = []
@@ -56,7 +60,7 @@ def _compile_in_children() -> None:
 
 @contextmanager
 def _progress(report: Callable[[str], None]) -> Iterator[None]:
-    """Report the number of compiled kernels when it has grown, at most every REPORT_S."""
+    """Report the number of compiled kernels every `REPORT_S` seconds, if it has increased."""
     kernels = all_kernels()
     ended = threading.Event()
 

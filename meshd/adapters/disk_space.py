@@ -1,4 +1,4 @@
-"""Free space on the disk of a home: new work is refused a little before the last byte is gone."""
+"""Checks free disk space, so that a daemon refuses new work shortly before its disk is full."""
 
 from __future__ import annotations
 
@@ -11,16 +11,17 @@ from protocols.bounds import BLOB_BYTES_MAX
 from protocols.errors import InputError, MeshError
 
 ROWS_RESERVE_BYTES = 1 << 20
-"""New letters and jobs leave this much, so that accepted ones can end."""
+"""Free space that new letters and jobs must leave, so that accepted ones can still complete."""
 
 BLOBS_RESERVE_BYTES = 6 << 20
-"""Blobs leave this much: the log of the store grows to 4 MB."""
+"""Free space that blobs must leave, because the store's write-ahead log grows to 4 MB."""
 
 BLOBS_SHARE_BYTES_MIN = 2 << 30
+"""Lower bound on the default capacity of the blob store."""
 
 
 def free_bytes(folder: Path) -> int:
-    """Without a limit where the file system reports no size."""
+    """Return the free space on a folder's file system, or `sys.maxsize` if it is unknown."""
     try:
         disk = os.statvfs(folder)
     except OSError:
@@ -29,24 +30,33 @@ def free_bytes(folder: Path) -> int:
 
 
 def blobs_share_bytes(folder: Path) -> int:
-    """The default size of a blob store: half of the space that would be free without it."""
+    """Return the default capacity of a blob store: half the space that would be free without it.
+
+    The result is at least `BLOBS_SHARE_BYTES_MIN`.
+    """
     held = 0
-    with suppress(OSError):  # the store reports what is wrong with its folder
+    with suppress(OSError):  # the blob store reports an unusable folder itself
         held = sum(path.lstat().st_size for path in folder.glob("bafk*"))
     return max(BLOBS_SHARE_BYTES_MIN, (free_bytes(folder.parent) + held) // 2)
 
 
 def check_space(folder: Path, size: int = 0) -> None:
-    """Raises MeshError "disk-full" unless so many bytes of rows fit."""
+    """Check that `size` more bytes of rows fit on a folder's disk, in addition to the reserve.
+
+    Raises:
+        MeshError: "disk-full" if they do not fit.
+    """
     if free_bytes(folder) < size + ROWS_RESERVE_BYTES:
         raise disk_full(folder)
 
 
 def disk_full(folder: Path) -> MeshError:
+    """Return the "disk-full" error for the disk that holds `folder`."""
     return MeshError("disk-full", f"the disk of {folder} is full; free some space there")
 
 
 def blob_too_large(size_max: int) -> InputError:
+    """Return the error for a blob larger than `size_max`, with advice that suits that limit."""
     advice = (
         "`meshd blob put` can cut it into parts"
         if size_max == BLOB_BYTES_MAX

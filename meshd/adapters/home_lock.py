@@ -12,15 +12,18 @@ from protocols.errors import MeshError
 
 
 class HomeLock:
-    """Holds `home` for one daemon by flock, which the kernel releases when the process ends."""
+    """An exclusive flock on a daemon's home folder, which the kernel releases on process exit."""
 
     def __init__(self, home: Path) -> None:
         self.home = home
         self._descriptor: int | None = None
 
     def acquire(self) -> None:
-        """Create the folder with mode 0700 and lock it. Raises MeshError "home-in-use",
-        "bad-home".
+        """Create the home folder with mode 0700 if necessary, and lock it without blocking.
+
+        Raises:
+            MeshError: "home-in-use" if another daemon holds the lock, or "bad-home" if the folder
+                cannot be used.
         """
         assert self._descriptor is None
         try:
@@ -40,13 +43,16 @@ class HomeLock:
                 f"stop it (kill {holder}) or give this one a home of its own (--home)"
             )
             raise MeshError("home-in-use", message) from None
-        with suppress(OSError):  # a full disk, which the store reports; the lock holds without it
+        with suppress(OSError):  # the lock works without the pid; the store reports a full disk
             os.ftruncate(descriptor, 0)
             os.pwrite(descriptor, b"%d\n" % os.getpid(), 0)
         self._descriptor = descriptor
 
     def release(self) -> None:
-        """Unlock. The lock file stays: without it two processes could lock two different files."""
+        """Release the lock.
+
+        The lock file is not deleted, because two processes could then lock two different files.
+        """
         if self._descriptor is not None:
             os.close(self._descriptor)
             self._descriptor = None

@@ -1,4 +1,4 @@
-"""The Ed25519 key of a node on disk, and the verification of signatures."""
+"""Stores and loads a node's Ed25519 private key, and verifies the signatures of other nodes."""
 
 from __future__ import annotations
 
@@ -25,18 +25,19 @@ from protocols.errors import InputError, MeshError
 from protocols.types import NodeId
 
 _KEY_FILE_BYTES_MAX = 4096
+"""Maximum number of bytes that are read from a key file."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The key of a node and the NodeId derived from it."""
+    """A node's Ed25519 private key, together with the node id derived from its public key."""
 
     node_id: NodeId
     _key: Ed25519PrivateKey = field(repr=False)
 
     @classmethod
     def from_seed(cls, seed: bytes) -> Identity:
-        """The identity of 32 secret bytes (RFC 8032, 5.1.5)."""
+        """Create the identity for a 32-byte private key seed (RFC 8032, section 5.1.5)."""
         return cls._of(Ed25519PrivateKey.from_private_bytes(seed))
 
     @classmethod
@@ -44,19 +45,22 @@ class Identity:
         return cls(node_id_of(key.public_key().public_bytes_raw()), key)
 
     def seed(self) -> bytes:
-        """The 32 secret bytes, for libp2p and its handshakes."""
+        """Return the 32-byte private key seed, which libp2p needs for its handshakes."""
         return self._key.private_bytes_raw()
 
     def sign(self, message: bytes) -> bytes:
-        """A signature of 64 bytes."""
+        """Return the 64-byte Ed25519 signature of a message."""
         return self._key.sign(message)
 
 
 def load_or_create(path: Path) -> Identity:
-    """The identity in this file, created on first use (atomically, mode 0600, PKCS 8 in PEM).
+    """Load the identity from a key file, generating a new key first if the file does not exist.
 
-    MeshError "key-permissions" when others may read or write the file, "key-corrupt" when it
-    holds no Ed25519 key.
+    A new file is written atomically, with mode 0600, as PKCS #8 in PEM format.
+
+    Raises:
+        MeshError: "key-permissions" if other users can access the file, or "key-corrupt" if it does
+            not contain an Ed25519 key.
     """
     if not path.exists():
         write_key(path, Ed25519PrivateKey.generate().private_bytes_raw())
@@ -64,7 +68,7 @@ def load_or_create(path: Path) -> Identity:
 
 
 def write_key(path: Path, seed: bytes) -> None:
-    """Write the key of 32 secret bytes to a file, unless it exists."""
+    """Atomically save a 32-byte private key seed as a PEM file, unless the file already exists."""
     path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
     key = Ed25519PrivateKey.from_private_bytes(seed)
     pem = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
@@ -75,7 +79,8 @@ def write_key(path: Path, seed: bytes) -> None:
             file.write(pem)
             file.flush()
             os.fsync(file.fileno())
-        # A link, not a rename: of two daemons that start at once, one key wins and both load it.
+        # Unlike a rename, a hard link fails if the file exists. If two daemons start at once,
+        # one key therefore wins and both load it.
         try:
             os.link(draft, path)
         except FileExistsError:
@@ -86,14 +91,19 @@ def write_key(path: Path, seed: bytes) -> None:
 
 
 def load(path: Path) -> Identity:
-    """The identity in an existing file; raises as `load_or_create`."""
+    """Load the identity from an existing key file.
+
+    Raises:
+        MeshError: "key-permissions" if other users can access the file, or "key-corrupt" if it does
+            not contain an Ed25519 key.
+    """
     with path.open("rb") as file:
         mode = stat.S_IMODE(os.fstat(file.fileno()).st_mode)
         if mode & 0o077:
             raise MeshError(
                 "key-permissions",
                 f"{path} is open to others (mode {mode:04o}); a program that reads it can sign "
-                f"as this node. If none has: chmod 600 {path}",
+                f"as this node. If the key has not leaked, run: chmod 600 {path}",
             )
         pem = file.read(_KEY_FILE_BYTES_MAX)
     try:
@@ -108,13 +118,16 @@ def load(path: Path) -> Identity:
 def _corrupt(path: Path, why: str) -> MeshError:
     return MeshError(
         "key-corrupt",
-        f"{path} cannot be read as a key: {why}. Restore it from a copy; or move it away, and the "
-        "node starts anew under another id",
+        f"{path} cannot be read as a key: {why}. Restore it from a backup, or move it away to "
+        "start the node with a new id",
     )
 
 
 def verify(node: NodeId, message: bytes, signature: bytes) -> bool:
-    """Whether the key in this node id has signed exactly these bytes (118 us)."""
+    """Return whether `signature` is the node's valid signature of `message`.
+
+    The public key is taken from the node id. One check takes about 118 microseconds.
+    """
     try:
         key = Ed25519PublicKey.from_public_bytes(public_key_of(node))
         key.verify(signature, message)
@@ -124,10 +137,11 @@ def verify(node: NodeId, message: bytes, signature: bytes) -> bool:
 
 
 class SignatureCache:
-    """`verify` with a bounded cache of valid signatures, shared by the daemons of a process.
+    """A signature verifier with an LRU cache, which all daemons in a process share.
 
-    72 daemons in a process receive the same records: each is verified once (118 us) and then found
-    by its digest (2 us). Only valid signatures are cached, so false ones cannot fill it.
+    The daemons in a process, 72 for example, all receive the same records. Each record is verified
+    once, in 118 microseconds, and then recognised by its digest in 2. Only valid signatures are
+    cached, so forged ones cannot evict them.
     """
 
     def __init__(self, known_max: int = 65_536) -> None:
@@ -138,8 +152,10 @@ class SignatureCache:
         return len(self._known)
 
     def verify(self, node: NodeId, message: bytes, signature: bytes) -> bool:
-        """As `verify`; a cached signature costs one hash."""
-        # With a fixed length, signature and message have one possible boundary in the hash.
+        """Return whether `signature` is the node's valid signature of `message`, using
+        the cache.
+        """
+        # The cache key hashes signature + message, which is unambiguous only for a fixed length.
         if len(signature) != 64:
             return False
         entry = (node, hashlib.blake2b(signature + message, digest_size=32).digest())

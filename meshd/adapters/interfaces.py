@@ -1,4 +1,4 @@
-"""This machine's addresses: where a daemon can listen now, and what it announces to others."""
+"""Finds this machine's IP addresses, to decide where a daemon listens and what it advertises."""
 
 from __future__ import annotations
 
@@ -13,11 +13,14 @@ from meshd.adapters.address import host_and_port, multiaddr_of
 from protocols.bounds import ADDRESSES_MAX
 
 Interfaces = Mapping[str, str]
-"""The name of the interface of each IP address."""
+"""A mapping from each local IP address to the name of its network interface."""
 
 
 def read_interfaces() -> dict[str, str]:
-    """Of interfaces that are up, without addresses that mean nothing on another machine."""
+    """Map the IP addresses of all active network interfaces to the names of the interfaces.
+
+    Loopback and link-local addresses are omitted, because they are of no use to other machines.
+    """
     down = {name for name, state in psutil.net_if_stats().items() if not state.isup}
     return {
         entry.address: name
@@ -29,7 +32,10 @@ def read_interfaces() -> dict[str, str]:
 
 
 def own_ip(address: str) -> str | None:
-    """The IP address of this machine that an address stands for, if any. A name may block."""
+    """Resolve a multiaddr to an IP address of this machine, or return None if it is not local.
+
+    The call may block on a DNS lookup.
+    """
     try:
         entries = socket.getaddrinfo(host_and_port(address)[0], 0, family_of(address))
     except (OSError, UnicodeError):
@@ -46,22 +52,27 @@ def own_ip(address: str) -> str | None:
 
 
 def family_of(address: str) -> socket.AddressFamily:
-    """What `/ip4`, `/dns6` or `/dns` asks for."""
+    """Return the address family of a multiaddr: IPv4, IPv6, or unspecified for plain `/dns`."""
     version = address.split("/")[1][-1]
     return {"4": socket.AF_INET, "6": socket.AF_INET6}.get(version, socket.AF_UNSPEC)
 
 
 def stand_in(address: str, interface: str | None, interfaces: Interfaces) -> str:
-    """The IP address to use for one that is gone: the new one of its interface, else loopback.
+    """Return the IP address to listen on in place of one that this machine no longer has.
 
-    Never one of another interface: a daemon inside a VPN must not appear outside when that is down.
+    The result is the current address of the same interface and IP version, or else 127.0.0.1. It is
+    never on another interface, so a daemon inside a VPN is not exposed when the VPN goes down.
     """
     same = filter(_has_version_of(address), interfaces)
     return next((ip for ip in same if interfaces[ip] == interface), "127.0.0.1")
 
 
 def dialable(bound: Iterable[str], interfaces: Interfaces) -> list[str]:
-    """The addresses, with 0.0.0.0 and :: replaced by those of this machine."""
+    """Convert listening addresses to addresses that other nodes can dial.
+
+    The wildcards 0.0.0.0 and :: are expanded to this machine's own addresses. The result has no
+    duplicates and at most `ADDRESSES_MAX` entries.
+    """
     addresses: list[str] = []
     for address in bound:
         host, port = host_and_port(address)

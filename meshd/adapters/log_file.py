@@ -1,4 +1,4 @@
-"""The log of a daemon: one line an event, in a file of bounded size."""
+"""Writes a daemon's log file, with one line per event, and rotates it when it gets too large."""
 
 from __future__ import annotations
 
@@ -13,14 +13,16 @@ import msgspec
 from meshd.escaping import json_for_terminal
 
 LOG = "daemon.log"
+"""The name of the log file in a daemon's home folder."""
+
 LOG_BYTES_MAX = 16 << 20
-"""A full file is copied to `daemon.log.1` and started again."""
+"""Size at which the log is rotated, by copying it to `daemon.log.1` and truncating it."""
 
 
 class LogFile:
-    """Lines of text (`TIME event key=value ...`) or of JSON.
+    """A daemon's log, written as text lines (`TIME event key=value ...`) or as JSON lines.
 
-    Standard error of the process may go to the same file: both only append.
+    The process's standard error may be redirected to the same file, because both only append.
     """
 
     def __init__(self, home: Path, *, json: bool, bytes_max: int = LOG_BYTES_MAX) -> None:
@@ -29,7 +31,9 @@ class LogFile:
         self._bytes_max = bytes_max
 
     def write(self, row: Mapping[str, Any]) -> None:
-        """Append one line. With a full disk lines are lost, and the daemon continues."""
+        """Append one event to the log. If the write fails, as on a full disk, the line is
+        dropped.
+        """
         text = msgspec.json.encode(row).decode() if self._json else _text(row)
         line = json_for_terminal(text).encode()
         try:
@@ -46,7 +50,7 @@ class LogFile:
 
 
 def _text(row: Mapping[str, Any]) -> str:
-    """Values with spaces are quoted, as JSON strings are."""
+    """Format an event as `TIME event key=value ...`, quoting values as JSON strings if needed."""
     words = [f"{row['at']} {row['event']}"]
     for key, value in row.items():
         if key not in ("at", "event") and value is not None:

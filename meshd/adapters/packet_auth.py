@@ -1,4 +1,7 @@
-"""Packet authentication: each pair of nodes derives a common key without exchanging a message."""
+"""Authenticates packets end to end with a MAC whose key comes from static Diffie-Hellman.
+
+A node id contains the node's public key, so any two nodes derive a shared key without a handshake.
+"""
 
 from __future__ import annotations
 
@@ -19,33 +22,36 @@ from protocols.forward import DOMAIN, MAC_BYTES
 from protocols.types import NodeId
 
 _P = 2**255 - 19
-"""The prime of Curve25519 (RFC 7748, 4.1)."""
+"""The prime modulus of Curve25519 (RFC 7748, section 4.1)."""
 
 
 _NONCE = bytes(12)
-"""The same for all messages, since its tags are never sent (`PairwiseMac`)."""
+"""The fixed Poly1305 nonce. Reusing it is safe because `PairwiseMac` never reveals the tags."""
 
 
 class _PairKey(NamedTuple):
-    """The common keys of two nodes."""
+    """The two symmetric keys that this node shares with one other node."""
 
     mac: bytes
-    """For HMAC."""
+    """The key for HMAC-SHA-256, which turns the Poly1305 tag into the MAC that is sent."""
     tag: ChaCha20Poly1305
+    """The keyed cipher that computes the Poly1305 tag of a message."""
 
 
 class PairwiseMac:
-    """Authenticates messages between this node and others.
+    """A calculator of message authentication codes (MACs) between this node and any other node.
 
-    The key of two nodes follows from their Ed25519 keys, taken as X25519 keys: about 80 us, once. A
-    message becomes a tag of Poly1305, ten times as quick as SHA-256, and HMAC-SHA-256 of that tag
-    is the code: a universal hash under a pseudo-random function (Carter and Wegman, 1981), which
-    needs no nonce, as the tag itself stays secret.
+    The shared key of two nodes comes from an X25519 exchange between their converted Ed25519 keys.
+    This takes about 80 microseconds, and up to `known_max` keys are cached.
+
+    A message is first hashed with Poly1305, which is ten times as fast as SHA-256, and the MAC is
+    the HMAC-SHA-256 of that tag. This is a universal hash followed by a pseudorandom function
+    (Carter and Wegman, 1981). It needs no nonce, because the Poly1305 tag stays secret.
     """
 
     def __init__(self, identity: Identity, known_max: int = 4_096) -> None:
         self.known_max = known_max
-        # RFC 8032, 5.1.5: the scalar of an Ed25519 key is the first half of this hash.
+        # The secret scalar of an Ed25519 key is the first half of this hash (RFC 8032, 5.1.5).
         secret = hashlib.sha512(identity.seed()).digest()[:32]
         self._secret = X25519PrivateKey.from_private_bytes(secret)
         self._keys: OrderedDict[NodeId, _PairKey] = OrderedDict()
@@ -54,7 +60,7 @@ class PairwiseMac:
         return len(self._keys)
 
     def authenticate(self, node: NodeId, message: bytes) -> bytes:
-        """The code of a message to or from another node; b"" if its id contains no key."""
+        """Return the MAC of a message to or from `node`, or b"" if its id holds no valid key."""
         key = self._keys.get(node)
         if key is None:
             key = self._derive_key(node)
@@ -65,7 +71,7 @@ class PairwiseMac:
     def _derive_key(self, node: NodeId) -> _PairKey | None:
         try:
             shared = self._secret.exchange(X25519PublicKey.from_public_bytes(_montgomery(node)))
-        except (InputError, ValueError):  # no key, or one with which all secrets are equal
+        except (InputError, ValueError):  # no key in the id, or a point of small order
             return None
         derived = HKDF(SHA256(), 64, salt=None, info=DOMAIN).derive(shared)
         key = self._keys[node] = _PairKey(derived[:32], ChaCha20Poly1305(derived[32:]))
@@ -75,6 +81,6 @@ class PairwiseMac:
 
 
 def _montgomery(node: NodeId) -> bytes:
-    """The key in a node id as one of X25519: u = (1 + y) / (1 - y) (RFC 7748, 4.1)."""
+    """Convert the Ed25519 key in a node id to X25519, by u = (1 + y) / (1 - y) (RFC 7748, 4.1)."""
     y = int.from_bytes(public_key_of(node), "little") & (2**255 - 1)
     return ((1 + y) * pow(1 - y, -1, _P) % _P).to_bytes(32, "little")

@@ -1,8 +1,9 @@
-"""An unfinished blob on disk, with a journal of its bytes, so that a fetch resumes after a restart.
+"""Stores a partly downloaded blob with a journal, so that the download resumes after a restart.
 
-The bytes are in `<cid>`. The journal `<cid>.held` has the size of the blob, then an entry for each
-run of bytes written: offset, length, CRC-32. Neither is synced before the end. After a crash of the
-process both are complete; after a loss of power, runs that do not match their entry are dropped.
+The data is in the file `<cid>`. The journal `<cid>.held` contains the blob's size, followed by the
+offset, length and CRC-32 of each byte range written. Individual writes are not synced. Both files
+survive a crash of the process intact. After a power failure, any range whose data does not match
+its checksum is discarded.
 """
 
 from __future__ import annotations
@@ -18,29 +19,39 @@ from protocols import cid as cids
 from protocols.types import Cid
 
 HELD = ".held"
-"""The suffix of the journal's file name."""
+"""The suffix that is appended to a partial blob's file name to name its journal."""
 
 _SIZE = struct.Struct("<Q")
+"""Layout of the journal's header, which is the size of the complete blob."""
+
 _ENTRY = struct.Struct("<QII")
+"""Layout of a journal entry: the offset, length and CRC-32 of one written range."""
+
 _READ_BYTES = 1 << 20
+"""Number of bytes read at a time for hashing, and the most that is redownloaded on resuming."""
 
 _CATCH_UP_BYTES = 8 << 20
-"""Hashed at once of bytes that came out of order."""
+"""Maximum amount of out-of-order data that is hashed in one step once a gap has been filled."""
 
 _SYNC_EVERY_BYTES = 64 << 20
-"""So that the last sync of a large blob does not block the disk for all others."""
+"""Number of bytes written between syncs, so that a large blob's final sync does not stall
+the disk.
+"""
 
 
 class PartialBlob:
-    """The bytes held of one blob, hashed as far as they are contiguous. Not thread-safe."""
+    """A partly downloaded blob on disk, whose contiguous prefix is hashed as the pieces arrive.
+
+    This class is not thread-safe.
+    """
 
     def __init__(self, path: Path, size: int) -> None:
         self.path = path
         self.size = size
         self.open = True
-        """Whether it is being fetched; otherwise it may be dropped when room is needed."""
+        """Whether the blob is being downloaded. If not, it may be evicted when space is needed."""
         self._held: list[tuple[int, int]] = []
-        """Half-open, sorted, disjoint intervals of bytes on disk."""
+        """The byte ranges on disk, as sorted, disjoint, half-open intervals."""
         self._hasher = cids.Hasher()
         self._hashed = 0
         self._unsynced = 0
@@ -48,7 +59,7 @@ class PartialBlob:
 
     @classmethod
     def begin(cls, path: Path, size: int) -> PartialBlob:
-        """Create the files of a new one."""
+        """Create the data file and the journal for a new download of `size` bytes."""
         partial = cls(path, size)
         partial._open_files(os.O_CREAT | os.O_TRUNC)
         os.write(partial._journal, _SIZE.pack(size))
@@ -56,7 +67,10 @@ class PartialBlob:
 
     @classmethod
     def find(cls, path: Path) -> PartialBlob | None:
-        """One left by an earlier run, without its bytes: `resume` reads them for the next fetch."""
+        """Return a closed instance for a download from an earlier run, reading only its size.
+
+        The result is None if the journal has no header. Use `resume` to load and check the data.
+        """
         with path.with_name(path.name + HELD).open("rb") as journal:
             head = journal.read(_SIZE.size)
         if len(head) < _SIZE.size:
@@ -67,7 +81,10 @@ class PartialBlob:
 
     @classmethod
     def resume(cls, path: Path) -> PartialBlob | None:
-        """Open one left by an earlier fetch and check each run; None if there is none."""
+        """Reopen an interrupted download, keeping only the ranges that match their checksums.
+
+        The result is None if the files are missing or unusable.
+        """
         try:
             journal = path.with_name(path.name + HELD).read_bytes()
         except OSError:
@@ -82,7 +99,8 @@ class PartialBlob:
         for offset, data in partial._intact_runs(journal):
             partial._add_run(offset, data)
         if not partial.missing(0, partial.size):
-            low, high = partial._held.pop()  # a write completes a blob: fetch the end again
+            # Only a write can complete a blob, so forget the end to have it downloaded again.
+            low, high = partial._held.pop()
             if high - low > _READ_BYTES:
                 partial._held.append((low, high - _READ_BYTES))
             partial._hasher = cids.Hasher()
@@ -103,10 +121,11 @@ class PartialBlob:
 
     @property
     def held(self) -> tuple[tuple[int, int], ...]:
+        """The byte ranges on disk, as sorted, disjoint, half-open intervals."""
         return tuple(self._held)
 
     def missing(self, start: int, end: int) -> list[tuple[int, int]]:
-        """The gaps in [start, end)."""
+        """Return the byte ranges between `start` and `end` that are not on disk yet."""
         gaps = []
         for low, high in self._held:
             if high <= start:
@@ -121,7 +140,7 @@ class PartialBlob:
         return gaps
 
     def write(self, offset: int, data: bytes) -> None:
-        """Write only into the gaps that this piece covers: hashed bytes must not change."""
+        """Write the parts of a piece that are still missing. Hashed bytes are never overwritten."""
         entries = b""
         for low, high in self.missing(offset, offset + len(data)):
             run = memoryview(data)[low - offset : high - offset]
@@ -136,14 +155,16 @@ class PartialBlob:
             self._unsynced = 0
 
     def finish(self) -> Cid:
-        """Sync the file and return the cid of its bytes."""
+        """Hash the rest of the complete blob, sync the file, and return the resulting
+        content id.
+        """
         while self._hashed < self.size:
             self._catch_up(self.size)
         os.fsync(self._file)
         return self._hasher.cid()
 
     def close(self) -> None:
-        """Close the files; `resume` opens them again."""
+        """Close the data file and the journal, leaving them on disk for a later `resume`."""
         self.open = False
         for descriptor in (self._file, self._journal):
             if descriptor >= 0:
@@ -154,13 +175,14 @@ class PartialBlob:
         self.path.with_name(self.path.name + HELD).unlink(missing_ok=True)
 
     def drop(self) -> None:
+        """Close and delete the data file and the journal."""
         self.close()
-        with suppress(OSError):  # a disk that has turned read-only; the next start cleans up
+        with suppress(OSError):  # the disk may have become read-only; the next start cleans up
             self.path.unlink(missing_ok=True)
             self.drop_journal()
 
     def _add_run(self, low: int, run: bytes | memoryview) -> None:
-        """A run is on disk: hash it if it is the next, and then those that it makes contiguous."""
+        """Record a written range, and extend the hash over any data that is now contiguous."""
         if low == self._hashed:
             self._hasher.update(run)
             self._hashed += len(run)
@@ -173,7 +195,7 @@ class PartialBlob:
         while self._hashed < end:
             data = os.pread(self._file, min(_READ_BYTES, end - self._hashed), self._hashed)
             if not data:
-                raise OSError("the file of a blob on its way is shorter than it was")
+                raise OSError("the file of a partly downloaded blob has been truncated")
             self._hasher.update(data)
             self._hashed += len(data)
 

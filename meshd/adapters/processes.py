@@ -1,4 +1,4 @@
-"""What a process may use and has used, on Linux and macOS: cores, files, processor time."""
+"""Queries and raises process resources on Linux and macOS: cores, open files and CPU time."""
 
 from __future__ import annotations
 
@@ -7,20 +7,24 @@ import resource
 from contextlib import suppress
 
 _OPEN_MAX = 10_240
-"""macOS calls its hard limit infinite and refuses that as a soft one: setrlimit(2) names this."""
+"""The open-file limit to request on macOS, as its setrlimit(2) manual page recommends.
+
+macOS reports an infinite hard limit, but rejects that value as a soft limit.
+"""
 
 
 def usable_cores() -> int:
-    """Those that this process may run on: fewer than there are under taskset or a batch system."""
+    """Return the number of cores that this process may use, which taskset or Slurm may restrict."""
     if hasattr(os, "sched_getaffinity"):
         return len(os.sched_getaffinity(0))
     return os.cpu_count() or 1
 
 
 def raise_file_limit() -> int:
-    """Take as many file descriptors as the system grants, and return their number.
+    """Raise the soft limit on open files as far as the system allows, and return the new limit.
 
-    Each link, client and blob needs one, and a shell of macOS starts with 256.
+    Each link, client and blob needs a file descriptor, and a macOS shell allows only 256 by
+    default.
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     for wanted in (hard, _OPEN_MAX):
@@ -32,11 +36,14 @@ def raise_file_limit() -> int:
 
 
 def processor_seconds(pid: int) -> float:
-    """Used by a process and its descendants, to a tenth: it changes as long as they work."""
-    import psutil  # 15 ms, which most commands do without
+    """Return the CPU time used by a process and its descendants, rounded to 0.1 s.
+
+    The value keeps changing while the processes work, so it serves as a sign of progress.
+    """
+    import psutil  # takes 15 ms, and most commands do not need it
 
     total = 0.0
-    with suppress(psutil.Error):  # one of them has just ended
+    with suppress(psutil.Error):  # one of the processes has just exited
         root = psutil.Process(pid)
         for process in (root, *root.children(recursive=True)):
             times = process.cpu_times()

@@ -1,7 +1,8 @@
-"""Writes the recording of a daemon to disk, once a second.
+"""Writes a daemon's recording to disk once a second.
 
-A recording that is full or cannot be written ends, and the daemon continues. kill -9 loses the last
-second, a loss of power what the operating system had not written yet.
+If the file reaches its size limit or cannot be written, recording stops and the daemon keeps
+running. A killed daemon loses the last second, and a power failure also loses whatever the
+operating system had not yet written.
 """
 
 from __future__ import annotations
@@ -15,10 +16,17 @@ from meshd.recording import MAGIC, BlockWriter, Journal
 from protocols.errors import MeshError
 
 BATCH_S = 1.0
+"""Interval in seconds between two writes to the recording file."""
 
 
 class Recorder:
-    """One file of at most `bytes_max` (and one batch). An older recording is kept as FILE.old."""
+    """A writer that drains a `Journal` into a recording file.
+
+    The file may exceed `bytes_max` by one batch. An existing file is first renamed to FILE.old.
+
+    Raises:
+        MeshError: "unwritable-file" if the file cannot be created.
+    """
 
     def __init__(self, path: Path, journal: Journal, bytes_max: int) -> None:
         self.path = path
@@ -29,7 +37,7 @@ class Recorder:
         header = MAGIC + self._writer.block(journal.take())
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
-            if path.is_file():  # not a device or a folder: those stay where they are
+            if path.is_file():  # never rename a device or a folder
                 path.replace(path.with_name(f"{path.name}.old"))
             self._file = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
             self.written = os.write(self._file, header)
@@ -39,11 +47,11 @@ class Recorder:
 
     @property
     def state(self) -> str:
-        """ "recording", or why it ended."""
+        """The string "recording" while recording continues, otherwise the reason why it ended."""
         return self.failure or self.journal.ended or "recording"
 
     async def run(self) -> None:
-        """Write batches until the recording ends."""
+        """Write the journal's new entries every `BATCH_S` seconds, until the recording ends."""
         while self.state == "recording":
             await trio.sleep(BATCH_S)
             batch = self.journal.take()
@@ -57,7 +65,7 @@ class Recorder:
                 self.journal.take()
 
     def close(self) -> None:
-        """Write the last batch and sync the file."""
+        """End the recording, write the remaining entries, and sync and close the file."""
         self.journal.close("stopped")
         batch = self.journal.take()
         if batch:
@@ -79,5 +87,5 @@ class Recorder:
                 self.written += count
                 block = block[count:]
         except OSError as error:
-            # A reader takes half a block for the end: nothing may follow it.
+            # A reader treats a partial block as the end of the file, so write nothing more.
             self.failure = f"failed: {error.strerror}"

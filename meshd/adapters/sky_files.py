@@ -1,4 +1,4 @@
-"""Reads the files that describe a sky: elements, ephemerides, or folders of them."""
+"""Reads a constellation from files of orbital elements or ephemerides, or from folders of them."""
 
 from __future__ import annotations
 
@@ -19,27 +19,36 @@ from protocols.errors import InputError
 from protocols.types import HOUR, Duration
 
 FILES_MAX = 50_000
+"""Maximum number of files from which one constellation is read."""
 
 SITE_HOUR_BYTES = 10_000
-"""What a plan takes for each site and hour: 5.8 kB of states, and its contacts."""
+"""Memory that a contact plan needs per site and hour: 5.8 kB of state vectors, plus the
+contacts.
+"""
 
-_BESIDE = ("MANIFEST.txt",)
-"""Files among operators' ephemerides that are no ephemerides."""
+_IGNORED_FILES = ("MANIFEST.txt",)
+"""The names of files that operators publish alongside their ephemerides and that are skipped."""
 
 
 def load_sky(
     paths: Sequence[str], stations: Sequence[GroundStation] = (), rules: int = SKY_RULES
 ) -> LoadedSky:
-    """The sky of files in any known format, of folders of them, or of one folder of Hypatia.
+    """Load a constellation from files in any supported format, or from one Hypatia folder.
 
-    Raises InputError "unreadable-file", "too-many-files", and what `sky_from_documents` and
-    `sky_from_hypatia` raise.
+    Args:
+        paths: The files to read, or folders that contain them.
+        stations: The ground stations to add.
+        rules: The version of the rules by which the files are interpreted.
+
+    Raises:
+        InputError: "unreadable-file", "too-many-files", "bad-hypatia", or any error of
+            `sky_from_documents` and `sky_from_hypatia`.
     """
     given = [Path(path).expanduser() for path in paths]
     if any((path / SATELLITES).is_file() for path in given):
         if len(given) > 1:
             raise InputError(
-                "bad-hypatia", "a folder of Hypatia's is a sky by itself: give it alone"
+                "bad-hypatia", "a Hypatia folder is a complete constellation: give it alone"
             )
         files = [given[0] / name for name in FILES if (given[0] / name).is_file()]
         return sky_from_hypatia({path.name: read_user_text(path) for path in files}, stations)
@@ -47,21 +56,26 @@ def load_sky(
 
 
 def read_sky_documents(paths: Sequence[Path]) -> Iterator[Document | RejectedEntry]:
-    """One at a time: ephemerides of a whole constellation are gigabytes of text.
+    """Yield the text of each file in turn, as a constellation's ephemerides can take gigabytes.
 
-    Files of a folder are taken in order of their names, and one that is no text is refused alone.
+    The files in a folder are read in order of name. A file that is not readable as text yields a
+    `RejectedEntry` and does not stop the others from being read.
     """
     files = [file for path in paths for file in _files(path)]
     if len(files) > FILES_MAX:
-        raise InputError("too-many-files", f"{len(files)} files, at most {FILES_MAX}")
+        raise InputError(
+            "too-many-files", f"{len(files)} files were given; at most {FILES_MAX} can be read"
+        )
     for file in files:
         if file.is_dir():
-            reason = "a folder inside a folder is not read: name it too"
+            reason = "a folder inside a folder is not read: give its path as well"
             yield RejectedEntry(0, "", "unreadable-file", reason, str(file))
             continue
         members = read_members(file)
         try:
-            yield from (_document(*each) for each in members if not each[0].endswith(_BESIDE))
+            yield from (
+                _document(*each) for each in members if not each[0].endswith(_IGNORED_FILES)
+            )
         except InputError as error:
             yield RejectedEntry(0, "", error.code, error.message)
 
@@ -84,16 +98,28 @@ def _files(path: Path) -> list[Path]:
 
 
 def load_stations(places: Iterable[str], folder: Path = Path()) -> list[GroundStation]:
-    """Cities, points and files of stations. Raises InputError, NotFound "unknown-city"."""
+    """Convert city names, coordinates and station files to ground stations.
+
+    Relative file paths are resolved against `folder`.
+
+    Raises:
+        InputError: A place or a station file is invalid.
+        NotFound: "unknown-city" if a name is not a known city.
+    """
     return [point_of(place) for place in expand_station_files(places, folder)]
 
 
 def fits_memory(sites: int, length: Duration) -> bool:
+    """Return whether a contact plan with this many sites and this duration fits in memory."""
     return length <= _longest_plan_ns(sites)
 
 
 def check_memory(sites: int, length: Duration, share: float = 1.0) -> None:
-    """Raises InputError "plan-too-large" for a plan beyond a share of this machine's memory."""
+    """Check that a contact plan would need at most the fraction `share` of this machine's memory.
+
+    Raises:
+        InputError: "plan-too-large", with the longest duration that would fit.
+    """
     longest = share * _longest_plan_ns(sites)
     if length > longest:
         message = (
@@ -105,6 +131,6 @@ def check_memory(sites: int, length: Duration, share: float = 1.0) -> None:
 
 def _longest_plan_ns(sites: int) -> Duration:
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
-    with suppress(OSError, ValueError):  # of a container; "max" for none
+    with suppress(OSError, ValueError):  # a container's limit, which is "max" if unlimited
         memory = min(memory, int(Path("/sys/fs/cgroup/memory.max").read_bytes()))
     return memory * HOUR // (sites * SITE_HOUR_BYTES)

@@ -1,7 +1,7 @@
-"""The durable copy of small blobs: one sync for all that came together, instead of two each.
+"""Makes small blobs durable in SQLite, with one sync per batch instead of two per blob.
 
-Their files, which workers and release 0.1.0 read, are not synced. After a loss of power they are
-written again from here.
+Each small blob is also written to its own file, for workers and release 0.1.0 to read. Those files
+are not synced, and are restored from the database after a power failure.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ from protocols.types import Cid
 
 
 class SmallBlobs:
-    """A table in SQLite, made with the first blob. Not thread-safe. Its methods raise OSError."""
+    """A SQLite table of small blobs, created when the first blob is stored.
+
+    This class is not thread-safe. Its methods report database errors as `OSError`.
+    """
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -35,14 +38,16 @@ class SmallBlobs:
         return database
 
     def load(self) -> Iterator[bytes]:
+        """Yield the content of every blob in the table."""
         try:
             if self._path.exists():
                 yield from (data for (data,) in self._database.execute("SELECT value FROM blobs"))
         except sqlite3.Error as error:
-            advice = "unless power was lost, the blobs are whole without it: delete it"
+            advice = "delete it; the blobs are intact without it, unless power was lost"
             raise OSError(0, f"{self._path.name}: {error}; {advice}") from error
 
     def commit(self, added: Mapping[Cid, bytes], dropped: Iterable[Cid]) -> None:
+        """Delete the `dropped` blobs and insert the `added` ones in one durable transaction."""
         try:
             with self._database as database:
                 database.executemany("DELETE FROM blobs WHERE key = ?", zip(dropped))

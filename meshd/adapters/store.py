@@ -1,8 +1,9 @@
-"""Durable rows in SQLite: when `commit` returns, its rows are on disk.
+"""The node's durable key-value store, in SQLite. Rows are on disk when `commit` returns.
 
-WAL with synchronous=FULL: with NORMAL, acknowledged jobs were missing in 88 of 304 crash images of
-the disk, which kill -9 alone does not show. Commits that wait while a transaction is written share
-the next one.
+The database uses a write-ahead log with synchronous=FULL. With NORMAL, acknowledged jobs were
+missing from 88 of 304 simulated crash images of the disk, a loss that kill -9 alone does not
+reveal. The store uses group commit: all commits that arrive while a transaction is being written
+share the next transaction.
 """
 
 from __future__ import annotations
@@ -21,25 +22,39 @@ from meshd.core.ports import StoreBlocked
 from protocols.errors import MeshError
 
 SCHEMA = 1
+"""The version of the database schema, which is stored as SQLite's `user_version`."""
+
 _VARIABLES_MAX = 128
-_APPLICATION = 0x6D657368  # "mesh": shows that a database is not another program's
+"""Maximum number of bound parameters in one SQL statement."""
+
+_APPLICATION = 0x6D657368
+"""The SQLite `application_id` that marks a database as meshd's. It is "mesh" in ASCII."""
 
 
 class Store:
-    """`StorePort` over one SQLite file; used from one trio loop."""
+    """A `StorePort` backed by one SQLite file. It must be used from a single trio event loop."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self.transactions = 0
+        """Number of transactions committed so far, each of which may combine several commits."""
         self.failure: str | None = None
-        """Why this store refuses work: after a failed commit the state of its rows is unknown."""
+        """The error message of a commit whose outcome is unknown, or None.
+
+        Once this is set, the store refuses all further commits.
+        """
         self._connection: sqlite3.Connection | None = None
         self._writing = trio.Lock()
         self._thread = trio.CapacityLimiter(1)
         self._next_batch = _Batch()
 
     def open(self) -> None:
-        """Open or create the file. Raises MeshError "store-failed", "store-newer" or "bad-home"."""
+        """Open the database, creating it if necessary. Do nothing if it is already open.
+
+        Raises:
+            MeshError: "store-failed" if the file cannot be opened, "store-newer" if a newer meshd
+                wrote it, or "bad-home" if it belongs to another program.
+        """
         if self._connection is not None:
             return
         try:
@@ -52,7 +67,11 @@ class Store:
             ) from error
 
     def load(self) -> tuple[tuple[str, bytes], ...]:
-        """Every row, in the order of keys. Raises what `open` raises."""
+        """Return all rows as (key, value) pairs, sorted by key.
+
+        Raises:
+            MeshError: "store-failed" if the database cannot be read, or any error of `open`.
+        """
         self.open()
         assert self._connection is not None
         try:
@@ -65,10 +84,16 @@ class Store:
         return tuple((key, bytes(value)) for key, value in rows)
 
     async def commit(self, rows: list[tuple[str, bytes | None]]) -> None:
-        """Return once these rows are on disk; a None deletes. Later rows of a key win.
+        """Write rows atomically, and return once they are on disk.
 
-        Raises StoreBlocked, or MeshError "store-failed": then the rows may or may not be on disk,
-        and the store refuses all further work. Stop, and recover from the next `load`.
+        Args:
+            rows: The (key, value) pairs to write. A value of None deletes the key, and the last row
+                for a key wins.
+
+        Raises:
+            StoreBlocked: Nothing was written, and the commit can be retried.
+            MeshError: "store-failed" if the rows may or may not be on disk. The store then refuses
+                all commits, and the caller must restart and recover from `load`.
         """
         self.open()
         batch = self._next_batch
@@ -85,7 +110,7 @@ class Store:
             raise batch.blocked
 
     def close(self) -> None:
-        """Merge the log into the file and close it; `load` and `commit` open it again."""
+        """Checkpoint the write-ahead log and close the database. `load` and `commit` reopen it."""
         if self._connection is not None:
             self._connection.close()
             self._connection = None
@@ -101,32 +126,33 @@ class Store:
             connection.execute("COMMIT")
             self.transactions += 1
         except (sqlite3.Error, OSError) as error:
-            batch.blocked = self._passing_cause(error)
+            batch.blocked = self._temporary_failure(error)
             if batch.blocked is not None:
-                with suppress(sqlite3.Error):  # SQLite may have done it; else the next BEGIN fails
+                with suppress(sqlite3.Error):  # SQLite may have rolled back already
                     connection.execute("ROLLBACK")
                 return
-            # No rollback and no second try: after a failed fsync the rows may well be on disk.
+            # Neither roll back nor retry: after a failed fsync the rows may still be on disk.
             self.failure = (
                 f"{self.path} failed while writing ({error}); its last rows may or may not be "
                 "there. Check the disk, then start again: the daemon recovers by itself"
             )
 
-    def _passing_cause(self, error: Exception) -> StoreBlocked | None:
+    def _temporary_failure(self, error: Exception) -> StoreBlocked | None:
+        """Return a `StoreBlocked` for a SQLite error that is safe to retry, otherwise None."""
         name = getattr(error, "sqlite_errorname", "")
         if name.startswith("SQLITE_BUSY"):
             message = f"another program holds a lock on {self.path}; let it finish, or end it"
             return StoreBlocked("store-locked", message)
         if name in ("SQLITE_FULL", "SQLITE_IOERR_SHMSIZE"):
             return StoreBlocked("disk-full", disk_full(self.path.parent).message)
-        if name == "SQLITE_IOERR_WRITE":  # also for a quota; unlike an fsync it can be repeated
+        if name == "SQLITE_IOERR_WRITE":  # includes quotas; a write, unlike fsync, can be retried
             message = f"{self.path} cannot be written; check the quota of this user, and the disk"
             return StoreBlocked("disk-full", message)
         return None
 
 
 class _Batch:
-    """The rows of one transaction."""
+    """The rows of all commits that share one transaction, and the outcome of that transaction."""
 
     def __init__(self) -> None:
         self.rows: list[tuple[str, bytes | None]] = []
@@ -135,7 +161,7 @@ class _Batch:
 
 
 def _change(connection: sqlite3.Connection, rows: dict[str, bytes | None]) -> None:
-    """In few statements: after each one this thread waits for Python's lock."""
+    """Apply deletions and upserts in few statements, as each one must reacquire Python's GIL."""
     deleted = [key for key, value in rows.items() if value is None]
     for at in range(0, len(deleted), _VARIABLES_MAX):
         keys = deleted[at : at + _VARIABLES_MAX]
@@ -144,7 +170,7 @@ def _change(connection: sqlite3.Connection, rows: dict[str, bytes | None]) -> No
 
 
 def upsert(connection: sqlite3.Connection, table: str, rows: Iterable[tuple[str, object]]) -> None:
-    """Write rows into a table of `key` and `value`."""
+    """Insert or update rows in a table with the columns `key` and `value`, many per statement."""
     items = [item for row in rows for item in row]
     for at in range(0, len(items), _VARIABLES_MAX):
         values = items[at : at + _VARIABLES_MAX]
@@ -156,12 +182,13 @@ def upsert(connection: sqlite3.Connection, table: str, rows: Iterable[tuple[str,
 
 
 def _advised(error: Exception) -> str:
+    """Return the text of a database error, with advice on recovery if the file is corrupt."""
     is_damaged = getattr(error, "sqlite_errorname", "") in ("SQLITE_CORRUPT", "SQLITE_NOTADB")
     return f"{error}; {RESTORE_ADVICE}" if is_damaged else str(error)
 
 
 def _connect(path: Path) -> sqlite3.Connection:
-    # Only one thread at a time uses it: `load` before the loop's commits, then the worker thread.
+    # Only one thread at a time uses the connection: first `load`, then the thread that commits.
     connection = sqlite3.connect(path, isolation_level=None, check_same_thread=False, timeout=5.0)
     try:
         schema = _check_schema(path, connection)

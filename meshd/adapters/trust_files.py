@@ -1,4 +1,4 @@
-"""Reads trust files, which list the trusted operators, and files with certificates."""
+"""Reads trust files, which list the operators that a node trusts, and node certificate files."""
 
 from __future__ import annotations
 
@@ -17,9 +17,10 @@ from protocols.errors import InputError, ProtocolError
 from protocols.types import NodeId
 
 CERTIFICATE = "node.cert"
-"""In the home of a daemon: its certificate, unless the settings give another file."""
+"""The name of the node's certificate file in its home folder, unless the settings give another."""
 
 HEAD = "meshd certificate"
+"""The first line of a certificate file, which identifies the file type."""
 
 
 class _Operator(msgspec.Struct, forbid_unknown_fields=True):
@@ -34,9 +35,14 @@ class _TrustFile(msgspec.Struct, forbid_unknown_fields=True):
 
 
 def read_trust(paths: tuple[str, ...], certificate: Path | None) -> TrustPolicy:
-    """The policy of several trust files, with the certificate in a file.
+    """Merge trust files into one trust policy.
 
-    Raises InputError "bad-trust", "bad-certificate" or "unreadable-file".
+    Args:
+        paths: The trust files, in TOML.
+        certificate: The file with this node's own certificate, or None if it has none.
+
+    Raises:
+        InputError: "bad-trust", "bad-certificate" or "unreadable-file".
     """
     operators: dict[NodeId, Operator] = {}
     allow: dict[NodeId, None] = {}
@@ -50,7 +56,10 @@ def read_trust(paths: tuple[str, ...], certificate: Path | None) -> TrustPolicy:
             operators[node] = Operator(node, entry.name, entry.satellites)
         allow |= dict.fromkeys(_node_id(node, path) for node in file.allow)
     if len(operators) > OPERATORS_MAX:
-        raise InputError("bad-trust", f"{len(operators)} operators; at most {OPERATORS_MAX}")
+        message = (
+            f"the trust files name {len(operators)} operators; at most {OPERATORS_MAX} are allowed"
+        )
+        raise InputError("bad-trust", message)
     own_certificate = read_certificate(certificate) if certificate is not None else None
     return TrustPolicy(tuple(operators.values()), tuple(allow), own_certificate)
 
@@ -70,7 +79,11 @@ def _node_id(node: str, path: Path) -> NodeId:
 
 
 def read_certificate(path: Path) -> SignedCertificate:
-    """Raises InputError "bad-certificate" or "unreadable-file"."""
+    """Read a certificate file and check its format, without verifying the signature.
+
+    Raises:
+        InputError: "bad-certificate" or "unreadable-file".
+    """
     head, _, body = read_user_settings(path).strip().partition("\n")
     try:
         if head.strip() != HEAD:
@@ -85,7 +98,7 @@ def read_certificate(path: Path) -> SignedCertificate:
 
 
 def certificate_text(sealed: SignedCertificate) -> str:
-    """The content of a certificate file, which holds no secret."""
+    """Format a certificate as the text of a certificate file, which contains no secret."""
     data = base64.b64encode(msgspec.msgpack.encode(sealed)).decode()
     lines = [data[i : i + 76] for i in range(0, len(data), 76)]
     return "\n".join([HEAD, *lines, ""])

@@ -1,4 +1,7 @@
-"""The one reader of text files that people bring. `meshd/intake` makes text of their bytes."""
+"""Reads the text files that users supply. All such files are opened through this module.
+
+`meshd/intake` does the unpacking, decoding and parsing.
+"""
 
 from __future__ import annotations
 
@@ -15,12 +18,18 @@ from meshd.intake.text import decode, describe, is_web_page, plain_blanks_outsid
 from protocols.errors import InputError
 
 FILE_BYTES_MAX = 1 << 30
+"""Default size limit for a user's file, after decompression."""
+
 SETTINGS_BYTES_MAX = 1 << 20
-"""Of settings, trust files, certificates, stations and functions. Both count unpacked bytes."""
+"""Size limit, after decompression, for settings, trust, certificate, station and function files."""
 
 
 def read_members(path: Path, bytes_max: int = FILE_BYTES_MAX) -> Iterator[tuple[str, bytes]]:
-    """A file, or those in an archive, for `decode`. Raises InputError "unreadable-file"."""
+    """Read a file, and return its name and bytes, or those of each member if it is an archive.
+
+    Raises:
+        InputError: "unreadable-file" if the file cannot be read or is larger than `bytes_max`.
+    """
     try:
         with path.expanduser().open("rb") as file:
             size = os.fstat(file.fileno()).st_size  # 0 for a pipe
@@ -33,7 +42,14 @@ def read_members(path: Path, bytes_max: int = FILE_BYTES_MAX) -> Iterator[tuple[
 
 
 def read_user_text(path: Path, bytes_max: int = FILE_BYTES_MAX) -> str:
-    """The text of one file; a warning goes to stderr. Raises InputError "unreadable-file"."""
+    """Return the text of a file, unpacking it and detecting its encoding as needed.
+
+    If the encoding had to be guessed, a warning is printed to standard error.
+
+    Raises:
+        InputError: "unreadable-file" if the file is unreadable, too large, not text, or an archive
+            that does not contain exactly one file.
+    """
     members = list(read_members(path, bytes_max))
     if len(members) != 1:
         message = f"{path} holds {len(members)} files; unpack it, and name one"
@@ -45,7 +61,11 @@ def read_user_text(path: Path, bytes_max: int = FILE_BYTES_MAX) -> str:
 
 
 def read_user_settings(path: Path, bytes_max: int = SETTINGS_BYTES_MAX) -> str:
-    """The same for TOML and JSON."""
+    """Return the text of a TOML or JSON file, with Unicode spaces outside strings normalised.
+
+    Raises:
+        InputError: "unreadable-file" if the file cannot be read as text or is a saved web page.
+    """
     text = read_user_text(path, bytes_max)
     if text.lstrip().startswith("<") and is_web_page(text):
         raise InputError("unreadable-file", f"{path}: {describe(text)}")
@@ -53,7 +73,11 @@ def read_user_settings(path: Path, bytes_max: int = SETTINGS_BYTES_MAX) -> str:
 
 
 def expand_station_files(places: Iterable[str], folder: Path = Path()) -> Iterator[str]:
-    """The same places, each file replaced by its stations. Raises InputError."""
+    """Yield the given places, replacing each path of a station file with the stations in it.
+
+    Raises:
+        InputError: A station file cannot be read or parsed.
+    """
     for place in places:
         if not is_station_file(place):
             yield place
@@ -62,13 +86,17 @@ def expand_station_files(places: Iterable[str], folder: Path = Path()) -> Iterat
         try:
             yield from map(str, parse_station_table(text))
         except InputError as error:
-            form = "; they are name, latitude_deg, longitude_deg and altitude_m"
+            form = "; the expected columns are name, latitude_deg, longitude_deg and altitude_m"
             advice = form * error.message.startswith("no row")
             raise InputError(error.code, f"{place}: {error.message}{advice}") from None
 
 
 def read_user_function(text: str, folder: Path = Path()) -> UserFunction:
-    """The function that `mine.py:four_nearest` names, without running it. Raises InputError."""
+    """Read the function that a reference like `mine.py:four_nearest` names, without running it.
+
+    Raises:
+        InputError: The file is unreadable or has a syntax error, or the function name is omitted.
+    """
     file, name = split_function_name(text)
     path = folder / Path(file).expanduser()
     source = read_user_text(path, SETTINGS_BYTES_MAX)
@@ -80,7 +108,7 @@ def read_user_function(text: str, folder: Path = Path()) -> UserFunction:
 
 
 def with_user_functions(rules: Mapping[str, Any], folder: Path = Path()) -> dict[str, Any]:
-    """The same link rules, with the functions that they name read from their files."""
+    """Return a copy of link settings with each `FILE.py:FUNCTION` replaced by a `UserFunction`."""
     return {
         key: read_user_function(value, folder) if is_function_name(value) else value
         for key, value in rules.items()

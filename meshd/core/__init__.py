@@ -1,20 +1,23 @@
-"""Start here: a node is a pure state machine, with events in and effects out.
+"""The vocabulary of a node, which is a sans-I/O state machine: events in, effects out.
 
-An `Event` is what has happened to a node: a frame came in, a link went down, a job was submitted.
-A `Machine` takes one event at an instant and returns a list of `Effect`: what is to be done. It
-never waits, reads no clock and opens no socket. The same events therefore lead to the same effects
-in a daemon, in a simulator, and in the replay of a recording.
+An `Event` reports something that has happened to a node, such as a received frame, a closed link or
+a submitted job. A `Machine` takes one event and the current time, and returns a list of `Effect`
+objects that describe what must be done. A machine never blocks, reads no clock and opens no socket.
+The same events therefore produce the same effects in a daemon, in a simulator and in the replay of
+a recording.
 
-A node (`meshd/node.py`) is a few such machines and a table of the events that each subscribes to. A
-`Signal` is an effect of one machine that is an event for others, such as `LinkReady`.
+A node (`meshd/node.py`) consists of several machines and a table of the events that each one
+subscribes to. Machines notify each other with signals: a `Signal`, such as `LinkReady`, leaves one
+machine as an effect and reaches others as an event.
 
-A driver does the rest: it hands events to the node one at a time, performs the effects in their
-order, and sends `TimerFired` at `next_deadline()`. Effects behind a `Persist` wait until its row is
-on disk, while other events proceed. `meshd/daemon/driver.py` runs on trio and real links,
-`sim/drivers/discrete_event.py` on an event queue.
+A driver does all input and output. It passes events to the node one at a time, performs the effects
+in order, and delivers `TimerFired` at the time that `next_deadline()` returns. Effects that follow
+a `Persist` wait until its row is on disk, while other events continue to be handled.
+`meshd/daemon/driver.py` is the driver for trio and real links, and `sim/drivers/discrete_event.py`
+is the driver for discrete-event simulation.
 
-Read next: `events.py`, `effects.py` and `signals.py`, then `meshd/forwarding/echo.py`, the smallest
-machine, and `meshd/node.py`.
+Read `events.py`, `effects.py` and `signals.py` next, then `meshd/forwarding/echo.py`, which is the
+smallest machine, and then `meshd/node.py`.
 """
 
 from __future__ import annotations
@@ -204,6 +207,7 @@ Event: TypeAlias = (
     | BlobRejected
     | Signal
 )
+"""Any input that a node or one of its machines can handle."""
 
 Effect: TypeAlias = (
     OpenLink
@@ -228,15 +232,24 @@ Effect: TypeAlias = (
     | JobForgotten
     | Signal
 )
+"""Any output of a machine: an action for the driver, a notification or a signal."""
 
 
 class Machine(Protocol):
-    """One part of a node's decisions. Both methods run to completion and never wait."""
+    """A sans-I/O state machine that makes one part of a node's decisions.
+
+    Both methods run to completion and never block.
+    """
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
-        """Take one event at mission time `now`, never earlier than the last; return what to do."""
+        """Process one event and return the effects to perform, in order.
+
+        Args:
+            event: The event to process.
+            now: The current mission time, which is never earlier than in the previous call.
+        """
         ...
 
     def next_deadline(self) -> Instant | None:
-        """When this machine needs `TimerFired`, or None."""
+        """Return the mission time at which this machine next needs `TimerFired`, or None."""
         ...

@@ -1,4 +1,4 @@
-"""Which rows are committed together, and which effects wait for that."""
+"""Groups the database writes of an event into one commit, and orders effects around it."""
 
 from __future__ import annotations
 
@@ -7,24 +7,27 @@ from typing import TypeAlias, TypeVar
 from meshd.core.effects import Persist, ReadBlob, RunShard, StopShard
 
 Row: TypeAlias = tuple[str, bytes | None]
+"""A write to the key-value store, as (key, value). A value of None deletes the key."""
+
 E = TypeVar("E")
 
 
 def split_commit(effects: list[E]) -> tuple[list[Row], list[E]]:
-    """The rows among the effects of one event, and the other effects, to be performed afterwards.
+    """Split the effects of one event into the rows to commit and the effects to perform afterwards.
 
-    One event makes one commit. If its later rows had a commit of their own, rows of the next event
-    could reach the disk first and then be overwritten by older ones.
+    All rows of an event go into a single commit. If its later rows were committed separately, the
+    rows of the next event could reach the disk first and then be overwritten by older values.
     """
     rows = [(effect.key, effect.value) for effect in effects if isinstance(effect, Persist)]
     return rows, [effect for effect in effects if not isinstance(effect, Persist)]
 
 
 def worker_orders_first(effects: list[E]) -> list[E]:
-    """Move the effects that wait for no row to the front.
+    """Return the effects with those that need not wait for a commit moved to the front.
 
-    Orders to workers are among them: otherwise the `StopShard` of a later event could overtake a
-    `RunShard`. So is `ReadBlob`, as a piece of a blob promises nothing.
+    `RunShard` and `StopShard` move so that workers get their orders in sequence. Otherwise the
+    `StopShard` of a later event could overtake a `RunShard` that is waiting for a commit.
+    `ReadBlob` moves because sending a piece of a blob does not acknowledge any stored state.
     """
     return sorted(
         effects, key=lambda effect: not isinstance(effect, RunShard | StopShard | ReadBlob)

@@ -1,4 +1,4 @@
-"""Effects: what a node asks its driver to do."""
+"""Effects: the actions that a node asks its driver to perform, and the notifications it emits."""
 
 from __future__ import annotations
 
@@ -15,21 +15,32 @@ from protocols.types import Cid, Duration, Instant, JobId, LinkId, NodeId, Packe
 
 @dataclass(frozen=True, slots=True)
 class OpenLink:
-    """Dial a node, trying its addresses in order; answered by LinkUp or LinkFailed."""
+    """A request to open a link to another node, trying its addresses in order.
+
+    The driver reports the outcome with `LinkUp` or `LinkFailed`.
+    """
 
     node: NodeId
     addresses: tuple[str, ...]
+    """The libp2p multiaddrs to dial, the preferred one first."""
 
 
 @dataclass(frozen=True, slots=True)
 class CloseLink:
+    """A request to close a link. Frames that are already queued may still be sent."""
+
     link: LinkId
     code: str
+    """The reason for closing, which the driver repeats in the `LinkDown` that follows."""
 
 
 @dataclass(frozen=True, slots=True)
 class SendFrame:
-    """Queue a frame. On each link the lowest `priority` leaves first, then the oldest frame."""
+    """A request to queue an encoded message for sending on a link.
+
+    Each link sends the frames with the lowest `priority` value first, and frames of equal priority
+    in the order in which they were queued.
+    """
 
     link: LinkId
     frame: bytes
@@ -38,130 +49,169 @@ class SendFrame:
 
 @dataclass(frozen=True, slots=True)
 class Persist:
-    """Write one row (or delete it, when `value` is None) before any later effect is performed."""
+    """A request to write one row to the node's durable key-value store, or to delete it.
+
+    The driver holds back the later effects of the same event until the row is on disk. A node
+    relies on this to acknowledge only what will survive a crash.
+    """
 
     key: str
     value: bytes | None
+    """The new value of the row, or None to delete the row."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunShard:
-    """Run one shard in a worker under its limits; answered by one ShardFinished."""
+    """A request to run one shard of a job in a worker process, under resource limits.
+
+    The driver reports the outcome with exactly one `ShardFinished`.
+    """
 
     run: str
+    """The id of this run, by which later events and `StopShard` refer to it."""
     kind: Literal["onnx", "wasm", "command"]
     model: Cid | None
+    """The blob that holds the ONNX model or WebAssembly module, or None if there is none."""
     inputs: tuple[Cid, ...]
     command: tuple[str, ...]
     wall_ns: Duration
-    """A limit in real nanoseconds, whatever the speed of the mission clock."""
+    """Limit on the run time in real nanoseconds, regardless of the mission clock's speed."""
     memory_bytes: int
     output_bytes_max: int
     estimate_ns: Duration
-    """How long the submitter expects it to run: a simulator lets it run that long."""
+    """The run time that the submitter expects. A simulator lets the shard run this long."""
     fuel: int = 0
-    """A limit in WebAssembly instructions; 0: none."""
+    """Maximum number of WebAssembly instructions to execute, or 0 for no limit."""
     files: tuple[tuple[str, Cid], ...] = ()
-    """More files that it reads: (relative path, blob)."""
+    """Additional files that the shard reads, as pairs of relative path and blob."""
     speed: float = 1.0
-    """The share of full speed at which it may run: below 1 on a hot node."""
+    """Fraction of full speed at which the shard may run; below 1 if the node is too hot."""
     sketch: bool = False
-    """Whether to return a sketch of the output, for comparison with other runs."""
+    """Whether to return a sketch, a compact summary by which outputs of runs are compared."""
     checkpoint_ns: Duration = 0
-    """The shortest time between two `ShardCheckpointed`; 0: it saves no state."""
+    """Minimum interval between two checkpoints, or 0 if the shard saves no state."""
     state: Cid | None = None
-    """The saved state of an earlier run, from which it resumes."""
+    """The checkpoint of an earlier run to resume from, or None to start from the beginning."""
     given_options: RunOptions | UnsetType = UNSET
-    """Unset, it leaves the checksums of older recordings as they are."""
+    """Further options of the run, or UNSET for the defaults. Read them through `options`.
+
+    An unset field is not encoded, so effects in older recordings keep their checksums.
+    """
 
     @property
     def options(self) -> RunOptions:
+        """The further options of the run, or the defaults if none were given."""
         return self.given_options or NO_OPTIONS
 
     @property
     def cids(self) -> tuple[Cid, ...]:
-        """Every blob it needs."""
+        """The content ids of all blobs that the shard needs in order to run."""
         own = tuple(cid for cid in (self.model, self.state) if cid is not None)
         return (*own, *self.inputs, *(cid for _, cid in self.files), *part_cids(self.options.parts))
 
 
 @dataclass(frozen=True, slots=True)
 class StopShard:
+    """A request to stop a running shard, identified by the `run` id of its `RunShard`."""
+
     run: str
 
 
 @dataclass(frozen=True, slots=True)
 class OpenBlob:
-    """Prepare to fetch a blob; answered by BlobOpened with the parts already on disk."""
+    """A request to prepare the blob store for starting or resuming the download of a blob.
+
+    The driver replies with `BlobOpened`, which lists the byte ranges already on disk, or with
+    `BlobStored` if the blob is already complete.
+    """
 
     cid: Cid
 
 
 @dataclass(frozen=True, slots=True)
 class CloseBlob:
-    """End a fetch. With `keep`, the parts on disk stay for a later one."""
+    """A request to end the download of a blob in the blob store."""
 
     cid: Cid
     keep: bool
+    """Whether the pieces received so far stay on disk, so that a later download can resume."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReadBlob:
-    """Send `length` bytes of a blob from `offset` as the payload of a packet on port "blob"."""
+    """A request to read `length` bytes of a blob at `offset` and send them to another node.
+
+    The driver reads the piece from disk and returns it to the node as a `PayloadOffered` for the
+    port "blob". If the blob is not in the store, the payload reports that it is missing.
+    """
 
     packet: PacketId
+    """The id of the packet that will carry the piece."""
     cid: Cid
     offset: int
     length: int
     destination: NodeId
     lifetime_ns: Duration
+    """Time after which the packet is dropped if it has not been delivered."""
     whole: bool = False
-    """Send nothing unless that is the complete blob."""
+    """Whether to send nothing unless the blob is present and fits entirely in `length` bytes."""
     avoid: tuple[tuple[NodeId, NodeId], ...] | UnsetType = UNSET
-    """Links that it is not to take while there are others."""
+    """Links, as pairs of nodes, that the packet should avoid if another route exists."""
 
 
 @dataclass(frozen=True, slots=True)
 class WriteBlob:
-    """Write a piece of a blob. Answered by PieceWritten (one for adjacent pieces), by BlobStored
-    when the blob is complete, or by BlobRejected.
+    """A request to write a downloaded piece of a blob to the blob store.
+
+    The driver replies with `PieceWritten` while the blob is incomplete, with `BlobStored` once it
+    is complete and verified, or with `BlobRejected`. Adjacent pieces may be written together and
+    then share one reply.
     """
 
     cid: Cid
     offset: int
     data: bytes
     size: int
+    """The size in bytes of the complete blob, not of this piece."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReleaseBlob:
-    """Nothing on this node needs the blob any more; the store may drop it."""
+    """A notice to the blob store that this node no longer needs a blob, so it may be evicted."""
 
     cid: Cid
 
 
 @dataclass(frozen=True, slots=True)
 class ReportJob:
-    """A change of a job, for those that watch it."""
+    """A notification that a job has made progress or changed state, for clients that watch it."""
 
     job: JobId
     what: str
+    """The kind of change, such as "accepted", "refused", "finished" or "delivered"."""
     shard: int | None = None
+    """The index of the shard concerned, or None if the report is about the whole job."""
     node: NodeId | None = None
+    """The node concerned, such as the one that runs the shard, or None."""
     code: str = ""
+    """The error code that explains the change, or "" if there is none."""
 
 
 @dataclass(frozen=True, slots=True)
 class Note:
-    """A line for the log and the event stream."""
+    """A structured log entry, which appears in the daemon's log and in its event stream."""
 
     code: str
+    """The machine-readable name of what happened, such as "link-failed"."""
     fields: dict[str, str | int | float] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
 class ElementsReceived:
-    """An author entitled to it has published new elements: plan with them from `orbit.at` on."""
+    """A notification that gossip has brought new orbital elements from an authorised publisher.
+
+    The driver must use the elements in the contact plan from the time `orbit.at` onwards.
+    """
 
     orbit: Orbit
     author: NodeId
@@ -170,23 +220,33 @@ class ElementsReceived:
 
 @dataclass(frozen=True, slots=True)
 class LetterKept:
-    """A posted letter is on disk: it is sent again until its receipt comes or it expires."""
+    """A notification that an outgoing letter (a durable message) has been saved to disk.
+
+    The node now retransmits the letter until the receiver acknowledges it or it expires.
+    """
 
     letter: PacketId
 
 
 @dataclass(frozen=True, slots=True)
 class LetterSettled:
-    """The end of a letter at its sender: "ok" when the receiver has it, else why it failed."""
+    """A notification to the sender that a letter (a durable message) was delivered or has
+    failed.
+    """
 
     letter: PacketId
     destination: NodeId
     code: str
+    """The outcome: "ok" if the destination has the letter, otherwise an error code."""
 
 
 @dataclass(frozen=True, slots=True)
 class LetterArrived:
-    """A letter is in the mailbox and stays there until `LetterTaken`."""
+    """A notification that a letter (a durable message) has arrived in this node's mailbox.
+
+    The letter stays there until an application confirms it with `LetterTaken`.
+    """
 
     number: int
+    """The number that identifies the letter in the mailbox."""
     port: str

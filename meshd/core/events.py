@@ -1,4 +1,4 @@
-"""Events: what happens to a node, as its driver reports it."""
+"""Events: the inputs by which a driver tells a node what has happened."""
 
 from __future__ import annotations
 
@@ -12,237 +12,309 @@ from protocols.record import Record
 from protocols.sketch import Sketch
 from protocols.types import Cid, Duration, Instant, JobId, LinkId, NodeId, PacketId
 
-if TYPE_CHECKING:  # a worker imports events at each start: the plan's NumPy and Numba cost it 1.4 s
+# Every worker process imports this module, and the plan's NumPy and Numba would add 1.4 s to that.
+if TYPE_CHECKING:
     from meshd.contacts.plan import ContactPlan
 
 
 @dataclass(frozen=True, slots=True)
 class Started:
-    """The first event: the rows and blobs on disk, and the addresses the node listens on."""
+    """The first event that a node receives, which carries the state that it restarts from."""
 
     rows: tuple[tuple[str, bytes], ...] = ()
+    """All rows of the durable store, as (key, value) pairs."""
     blobs: tuple[Cid, ...] = ()
+    """The content ids of all complete blobs on disk."""
     addresses: tuple[str, ...] = ()
+    """The addresses at which other nodes can dial this node."""
 
 
 @dataclass(frozen=True, slots=True)
 class TimerFired:
-    """The instant that `next_deadline` returned has come."""
+    """A timer event: the time that the node's `next_deadline` returned has been reached."""
 
 
 @dataclass(frozen=True, slots=True)
 class LinkUp:
+    """A report that a transport link to another node has been opened, by either end.
+
+    The link carries packets only after the mesh's own handshake, which `LinkReady` signals.
+    """
+
     link: LinkId
     node: NodeId
     dialled: bool
+    """Whether this node opened the link, as opposed to accepting it."""
     address: str = ""
+    """The address of the other end, or "" if it is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
 class LinkDown:
+    """A report that a link that was open has closed. No more frames arrive on it."""
+
     link: LinkId
     code: str
+    """The reason, such as "peer-closed" or "write-timeout"."""
 
 
 @dataclass(frozen=True, slots=True)
 class LinkFailed:
-    """An `OpenLink` failed: `code` is the reason."""
+    """A report that the attempt to open a link, requested with `OpenLink`, has failed."""
 
     node: NodeId
     code: str
+    """The reason, such as "dial-refused" or "dial-timeout"."""
     message: str = ""
 
 
 @dataclass(frozen=True, slots=True)
 class FrameReceived:
+    """A report that one complete frame, not yet decoded, has arrived on a link."""
+
     link: LinkId
     frame: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class RecordsLoaded:
-    """Signed records that did not come over a link; verified like all others."""
+    """A batch of signed gossip records from a local source, such as a file, instead of a link.
+
+    The node verifies them like any other records.
+    """
 
     records: tuple[Record, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class RosterLoaded:
-    """Statements that all nodes signed before launch, already verified; shared in a process."""
+    """An event that gives the node its roster: the statements that all nodes signed before launch.
+
+    The signatures are already verified, and all nodes in a process share the same `Roster` object.
+    """
 
     roster: Roster
 
 
 @dataclass(frozen=True, slots=True)
 class BootstrapAddressChanged:
-    """A user adds or removes a node to dial when there is no other way into the mesh."""
+    """A user's request to add or remove a bootstrap address.
+
+    A node dials its bootstrap addresses when it has no other connection to the mesh.
+    """
 
     node: NodeId
     address: str
     wanted: bool = True
+    """True to add the address, False to remove it."""
 
 
 @dataclass(frozen=True, slots=True)
 class PlanLoaded:
+    """An event that replaces the node's contact plan, the prediction of which links exist when."""
+
     plan: ContactPlan
 
 
 @dataclass(frozen=True, slots=True)
 class LetterPosted:
-    """An application posts a letter; letters of one `stream` are delivered in order."""
+    """An application's request to send a letter (a durable message) to a port on another node.
+
+    The node emits `LetterKept` once the letter is on disk, and `LetterSettled` with the outcome.
+    """
 
     letter: PacketId
     destination: NodeId
     port: str
     body: bytes
     lifetime_ns: Duration
+    """Time after which the letter expires if it has not been delivered."""
     stream: str = ""
+    """The name of a stream whose letters are delivered in order, or "" for no ordering."""
 
 
 @dataclass(frozen=True, slots=True)
 class LetterTaken:
-    """An application has read the letter of this number: the mailbox may forget it."""
+    """An application's confirmation that it has read a letter, which the mailbox may now delete."""
 
     number: int
+    """The letter's number in the mailbox, as reported by `LetterArrived`."""
 
 
 @dataclass(frozen=True, slots=True)
 class Draining:
-    """Accept no more work: hand over packets, and give back shards that cannot end by `until`."""
+    """A request that the node stop accepting work, usually before a graceful shutdown.
+
+    The node passes on the packets that it holds, and returns to their coordinators all shards that
+    are not expected to finish by the mission time `until`.
+    """
 
     until: Instant
 
 
 @dataclass(frozen=True, slots=True)
 class AddressesChanged:
-    """The machine has moved to another network; other nodes can dial these addresses now."""
+    """A report that the node's dialable addresses have changed, as after a move to
+    another network.
+    """
 
     addresses: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class SkyRulesChanged:
-    """The features to publish, and digest and policy code of the sky under each set of rules."""
+    """A report of the rule versions by which this node can interpret its constellation.
+
+    Releases may derive different contact plans from the same constellation. This event tells the
+    node which versions to advertise and which plans to accept from a neighbour in the handshake.
+    """
 
     features: tuple[str, ...]
+    """The complete list of feature names that the node advertises from now on."""
     plan_ids: tuple[tuple[str, str], ...]
+    """The constellation's digest and the link policy's code under each version of the rules."""
 
 
 @dataclass(frozen=True, slots=True)
 class ModelsChanged:
-    """The names of the served models that this node's daemon keeps, to publish."""
+    """A report that the set of served models that this node's daemon controls has changed.
+
+    The node advertises the names to the mesh, so that other nodes can find each model's controller.
+    """
 
     names: tuple[str, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class StoreChanged:
-    """Commits wait from now on, for the reason in `code`; "": they succeed again."""
+    """A report that the durable store has become blocked, or has become writable again."""
 
     code: str
+    """The reason why commits are delayed ("disk-full" or "store-locked"), or "" on recovery."""
 
 
 @dataclass(frozen=True, slots=True)
 class Leaving:
-    """The daemon is about to stop on purpose: tell the mesh that it is no failure."""
+    """A notice that the daemon is shutting down on purpose.
+
+    The node announces its departure, so that other nodes do not treat it as a failure.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class JobSubmitted:
+    """A request to start a job, with this node as its coordinator."""
+
     job: JobId
     spec: bytes
-    """msgpack of a `protocols.jobspec.JobSpec`."""
+    """The job's `protocols.jobspec.JobSpec`, encoded as msgpack."""
 
 
 @dataclass(frozen=True, slots=True)
 class JobCancelled:
+    """A request to cancel a job and stop its running shards."""
+
     job: JobId
 
 
 @dataclass(frozen=True, slots=True)
 class JobForgotten:
-    """Drop a job that has ended, and its results on this node."""
+    """A request to delete a job that has ended, together with its results on this node."""
 
     job: JobId
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceWanted:
-    """Keep a program running: one turn each `every_ns`."""
+    """A request to start a service: a stateful program that runs periodically, in turns."""
 
     service: str
     spec: bytes
-    """msgpack of the `protocols.jobspec.JobSpec` of a turn: one shard, and the region to serve."""
+    """The `protocols.jobspec.JobSpec` of one turn, encoded as msgpack.
+
+    The job has a single shard and names the region to serve.
+    """
     every_ns: Duration
+    """Interval between two turns."""
     turns: int = 0
-    """How many turns it runs; 0: until it is stopped."""
+    """Number of turns to run, or 0 to run until the service is stopped."""
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceRequested:
-    """A request to a service: its next turn gets the text as an argument."""
+    """A client's request to a service, whose next turn receives `text` as an argument."""
 
     service: str
     request: str
-    """A unique name."""
+    """A unique id for this request."""
     text: str
 
 
 @dataclass(frozen=True, slots=True)
 class ServiceEnded:
-    """Start no further turn of a service."""
+    """A request to stop a service, so that none of its turns start any more."""
 
     service: str
 
 
 @dataclass(frozen=True, slots=True)
 class ShardLogged:
-    """A running shard has written to standard error."""
+    """A piece of text that a running shard has written to standard error or standard output."""
 
     run: str
     text: str
     stdout_offset: int | UnsetType = UNSET
-    """The text is standard output instead, from this byte on, as Latin-1."""
+    """The byte offset of the text in standard output, or UNSET if it is standard error.
+
+    For standard output, `text` holds the raw bytes decoded as Latin-1.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class ShardCheckpointed:
-    """A running shard has saved its state, which is now a pinned blob."""
+    """A report that a running shard has saved a checkpoint, from which another run can resume."""
 
     run: str
     state: Cid
+    """The blob that holds the checkpoint, which is pinned in the local store."""
 
 
 @dataclass(frozen=True, slots=True)
 class ShardFinished:
-    """A worker ended; `code` is "ok" or why not ("wall-limit", "memory-limit", "crashed"...)."""
+    """A report that the run of a shard, requested with `RunShard`, has succeeded or failed."""
 
     run: str
     code: str
+    """The outcome: "ok", or an error code such as "wall-limit", "memory-limit" or "crashed"."""
     message: str = ""
     output: Cid | None = None
+    """The blob that holds the shard's output, or None if there is no output."""
     output_bytes: int = 0
     wall_ns: Duration = 0
+    """The elapsed time of the run."""
     sketch: Sketch | None = None
+    """A compact summary of the output for comparing runs, if `RunShard` asked for one."""
     data: bytes | None = None
-    """The output itself, where it is small."""
+    """The bytes of the output if it is small, otherwise None."""
     accelerator: str | UnsetType = UNSET
-    """What its model ran on, if the job asks for an accelerator."""
+    """The device that the model ran on, or UNSET if the job did not ask for an accelerator."""
 
 
 @dataclass(frozen=True, slots=True)
 class BlobOpened:
-    """The parts on disk of a blob that is to be fetched: sorted intervals, and its size if
-    known.
-    """
+    """The reply to `OpenBlob`, which reports how much of the blob is already on disk."""
 
     cid: Cid
     size: int | None
+    """The size of the complete blob in bytes, or None if it is not known yet."""
     held: tuple[tuple[int, int], ...] = ()
+    """The byte ranges on disk, as sorted, half-open (start, end) intervals."""
 
 
 @dataclass(frozen=True, slots=True)
 class PieceWritten:
+    """The reply to `WriteBlob` when the piece was written and the blob is still incomplete."""
+
     cid: Cid
     offset: int
     length: int
@@ -250,15 +322,17 @@ class PieceWritten:
 
 @dataclass(frozen=True, slots=True)
 class BlobKept:
-    """A user pins a blob to this node, also across restarts, or removes the pin."""
+    """A user's request to pin a blob on this node, or to unpin it. Pins survive restarts."""
 
     cid: Cid
     kept: bool
+    """True to pin the blob, False to unpin it."""
 
 
 @dataclass(frozen=True, slots=True)
 class BlobRejected:
-    """The bytes fetched do not hash to this name, or cannot be stored."""
+    """The reply to `WriteBlob` when a piece cannot be stored or the blob fails its hash check."""
 
     cid: Cid
     code: str
+    """The reason, such as "hash-mismatch" or "store-full"."""

@@ -1,4 +1,7 @@
-"""The interfaces through which a driver performs effects: clock, links, store, blobs, workers."""
+"""The interfaces ("ports") through which a driver performs a node's effects.
+
+There is one each for the clock, the links, the key-value store, the blob store and the workers.
+"""
 
 from __future__ import annotations
 
@@ -11,19 +14,22 @@ from protocols.types import Cid, Instant, LinkId, NodeId
 
 
 class ClockPort(Protocol):
-    """Mission time. Only the driver reads it; a node gets `now` with each event."""
+    """The source of mission time. Only the driver reads it; a node gets `now` with each event."""
 
     def now(self) -> Instant:
-        """Never goes back."""
+        """Return the current mission time, which never decreases."""
         ...
 
     def real_seconds_until(self, instant: Instant) -> float:
-        """Seconds of the driver's own clock until a mission instant (0 when past)."""
+        """Return how many seconds the driver must sleep to reach a mission time, or 0 if past."""
         ...
 
 
 class LinkPort(Protocol):
-    """Opens, closes and writes links. The results are events, posted to the driver."""
+    """The transport that opens and closes links and sends frames on them.
+
+    The methods return at once. Their outcomes are posted to the driver as events.
+    """
 
     def open(self, node: NodeId, addresses: tuple[str, ...]) -> None: ...
     def close(self, link: LinkId, code: str) -> None: ...
@@ -31,59 +37,79 @@ class LinkPort(Protocol):
 
 
 class StoreBlocked(MeshError):
-    """A commit has written nothing, and may succeed later: "disk-full" or "store-locked"."""
+    """A temporary failure of a commit, which has written nothing and can be retried.
+
+    The code is "disk-full" or "store-locked".
+    """
 
 
 class StorePort(Protocol):
-    """Durable rows. `commit` returns once the rows are on disk, or raises StoreBlocked."""
+    """The node's durable key-value store.
+
+    `load` returns all rows. `commit` returns once its rows are on disk, or raises `StoreBlocked`.
+    """
 
     def load(self) -> tuple[tuple[str, bytes], ...]: ...
     async def commit(self, rows: list[tuple[str, bytes | None]]) -> None: ...
 
 
 class BlobPort(Protocol):
-    """Content-addressed bytes on disk, bounded, and verified when complete.
+    """A content-addressed store of limited size, which verifies each blob once it is complete.
 
-    Methods that read, write or hash may block: a driver calls them in a thread.
+    Methods that read, write or hash may block, so a driver calls them in a thread.
     """
 
     def resume(self, cid: Cid) -> tuple[int | None, tuple[tuple[int, int], ...]]:
-        """Size, if known, and sorted intervals of the bytes held of a blob that is to be
-        fetched.
+        """Open a partly downloaded blob, and return its size and the byte ranges already stored.
+
+        The size is None if it is unknown. The ranges are sorted, half-open intervals.
         """
         ...
 
     def close(self, cid: Cid, *, keep: bool) -> None:
-        """End a fetch. With `keep`, the bytes held stay until room is needed."""
+        """End the download of a blob. With `keep`, its pieces stay until space is needed."""
         ...
 
     def read(self, cid: Cid, offset: int, length: int) -> bytes | None: ...
     def write(self, cid: Cid, offset: int, data: bytes, size: int) -> str:
-        """Store a piece; returns "partial", "stored" (complete and verified) or an error code."""
+        """Store a piece of a blob whose total length is `size`.
+
+        Returns:
+            "partial" if pieces are still missing, "stored" if the blob is complete and verified, or
+                an error code.
+        """
         ...
 
     def release(self, cid: Cid) -> None: ...
     def size(self, cid: Cid) -> int | None:
-        """Bytes of a complete blob; None when it is not held."""
+        """Return the size of a blob in bytes, or None if it is missing or incomplete."""
         ...
 
     def cids(self) -> tuple[Cid, ...]: ...
     def hold(self, data: bytes) -> Cid:
-        """Keep a small blob, on disk only after `flush`. Raises MeshError as `write` returns."""
+        """Buffer a small blob in memory until the next `flush`, and return its content id.
+
+        Raises:
+            MeshError: The blob cannot be stored. The code is one that `write` would return.
+        """
         ...
 
     @property
     def has_unflushed(self) -> bool: ...
     def flush(self) -> None:
-        """Raises StoreBlocked."""
+        """Write all blobs that `hold` has buffered to disk.
+
+        Raises:
+            StoreBlocked: The disk cannot be written at the moment.
+        """
         ...
 
 
 class ExecutorPort(Protocol):
-    """Runs shards in workers. Each run ends in one ShardFinished, posted to the driver."""
+    """The pool of workers that runs shards. Each run posts one `ShardFinished` to the driver."""
 
     def run(self, shard: RunShard) -> None: ...
     def stop(self, run: str) -> None: ...
     def close(self) -> None:
-        """Stop every run and post nothing."""
+        """Stop all running shards without posting any events for them."""
         ...

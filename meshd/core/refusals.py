@@ -1,4 +1,4 @@
-"""What a node has refused of others because it could not use it, counted by author."""
+"""Counts the invalid messages that a node has rejected, for each node that wrote them."""
 
 from __future__ import annotations
 
@@ -10,18 +10,19 @@ from protocols.errors import ProtocolError
 from protocols.types import Instant, NodeId
 
 CODES = ("bad-message", "unknown-message", "bad-record", "bad-signature", "bad-row", "bad-receipt")
+"""The note codes that mean that another node's message was rejected as invalid."""
 
 AUTHORS_MAX = 256
-"""Beyond it the author whose last refusal is oldest is forgotten."""
+"""Maximum number of nodes tracked. The one whose last rejection is oldest is evicted first."""
 
 
 def refusal(author: NodeId, error: ProtocolError) -> Note:
-    """The note by which a machine refuses a message."""
+    """Return the log note with which a machine reports that it rejected a message from `author`."""
     return Note(error.code, {"node": author, "message": error.message[:TEXT_MAX]})
 
 
 class RefusalCount(NamedTuple):
-    """How many messages of one author were refused, and the last of them."""
+    """The number of rejected messages from one node, with the details of the latest rejection."""
 
     messages: int
     code: str
@@ -30,13 +31,14 @@ class RefusalCount(NamedTuple):
 
 
 class Refusals:
-    """Counts the refusals among the notes of one node, since its start."""
+    """Per-author counts of the messages that this node has rejected since it started."""
 
     def __init__(self) -> None:
         self.by_author: dict[NodeId, RefusalCount] = {}
-        """The latest last."""
+        """The count for each author, ordered from the oldest to the most recent rejection."""
 
     def on_note(self, note: Note, now: Instant) -> None:
+        """Count a log note if it reports a rejected message, and ignore it otherwise."""
         if note.code not in CODES or "node" not in note.fields:
             return
         author = NodeId(str(note.fields["node"]))

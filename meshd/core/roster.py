@@ -1,7 +1,7 @@
-"""Signed statements loaded before launch, and shared by all nodes of a process.
+"""The roster: signed statements that every node loads before launch instead of gossiping them.
 
-A `Roster` is to gossip what the contact plan is to links: known beforehand, named by its digest,
-never changed. Nodes keep and spread only the statements that differ from it.
+Like the contact plan, a `Roster` is known in advance, identified by its digest and immutable. Nodes
+store and gossip only the statements that differ from it. All nodes in a process share one instance.
 """
 
 from __future__ import annotations
@@ -31,29 +31,34 @@ from protocols.tag import mark_of, tag_of
 from protocols.types import Instant, NodeId
 
 READ_MAX = 16_384
-"""Decoded records that are cached: the nodes of a process receive the same ones."""
+"""Size of the cache of decoded records, which helps because a process's nodes get the
+same records.
+"""
 
 
 class StatementEntry(msgspec.Struct, frozen=True):
-    """A statement, its tag and mark, and the signed record that it was read from."""
+    """A decoded gossip statement, together with the signed record that it came from."""
 
     statement: Statement
     record: Record
     tag: int
+    """A 63-bit hash of the author and kind, shared by all versions of the statement."""
     mark: int
+    """A 63-bit hash of the statement's bytes, which distinguishes its versions."""
     hops: int = HOPS_EVERYWHERE
-    """How many more links it is sent over from here."""
+    """Remaining hop limit: the number of further links that the statement may be gossiped over."""
 
     @property
     def key(self) -> tuple[NodeId, str]:
-        """(author, kind)."""
+        """The (author, kind) pair, for which a node stores only the newest statement."""
         return self.statement.author, kind_of(self.statement.body)
 
     def replaces(self, known: StatementEntry) -> bool:
-        """Whether this statement supersedes another of the same author and kind.
+        """Return whether this statement supersedes `known`, which has the same author and kind.
 
-        The higher sequence number does. Of one number, which no honest author uses twice, the later
-        issue, so that all nodes that receive both keep the same.
+        The higher sequence number wins. An honest author never reuses a number, but if two
+        statements share one, the later issue time and then the greater encoding wins, so that all
+        nodes that receive both keep the same one.
         """
         ours = self.statement
         theirs = known.statement
@@ -62,16 +67,22 @@ class StatementEntry(msgspec.Struct, frozen=True):
         return (ours.issued_at, self.record.statement) > (theirs.issued_at, known.record.statement)
 
     def rivals(self, sequence: int, mark: int) -> bool:
-        """Whether another statement of the same tag has the same sequence number."""
+        """Return whether another statement has this one's sequence number but different content.
+
+        Args:
+            sequence: The sequence number of the other statement, of the same author and kind.
+            mark: The hash of the other statement's bytes.
+        """
         return self.statement.sequence == sequence and self.mark != mark
 
     def expired(self, now: Instant) -> bool:
+        """Return whether the statement's time to live has run out at `now`."""
         return self.statement.issued_at + self.statement.ttl_ns <= now
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """A node with the name, site and addresses that it has signed."""
+    """A node of the mesh, with the presence statement that gives its name, site and addresses."""
 
     node: NodeId
     presence: Presence
@@ -80,44 +91,51 @@ class Member:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Roster:
-    """Signed statements, at most one of an author and kind; they do not expire.
+    """An immutable set of signed statements that all nodes know in advance and that never expire.
 
-    A `Presence` names a node's site. A `Beacon` forecasts its load: as long as the forecast holds,
-    the node sends none.
+    There is at most one statement for each author and kind. A `Presence` gives a node's site. A
+    `Beacon` forecasts the node's load, and the node sends no beacons while the forecast holds.
     """
 
     digest: str
+    """The SHA-256 digest of the statements in hexadecimal, or "" for `EMPTY_ROSTER`."""
     entries: dict[int, StatementEntry]
-    """By tag, in order of author and kind."""
+    """All statements, keyed by their tag and sorted by author and kind."""
     members: dict[NodeId, Member]
     beacons: dict[NodeId, tuple[Beacon, Instant]]
-    """With the instant of issue."""
+    """Each node's load forecast, with the time at which it was issued."""
     cache: dict[str, Any] = field(default_factory=dict, repr=False)
-    """What follows from the roster, computed once for all nodes that share it."""
+    """Values derived from the roster, computed once for all nodes that share it."""
 
     def agrees(self, member: Member) -> bool:
-        """Whether the roster has the same name, site and addresses for a node."""
+        """Return whether the roster contains exactly the same presence statement for this
+        member.
+        """
         known = self.members.get(member.node)
         return known is not None and known.presence == member.presence
 
     def holds(self, author: NodeId, body: Body) -> bool:
-        """Whether the roster has this very statement of an author."""
+        """Return whether the roster contains a statement by `author` with exactly this body."""
         entry = self.entries.get(tag_of(author, kind_of(body)))
         return entry is not None and entry.statement.body == body
 
 
 EMPTY_ROSTER = Roster("", {}, {}, {})
-"""The roster of a node that loads none."""
+"""The roster that a node uses if it has not loaded one."""
 
 
 @lru_cache(16)
 def members_by_tag(roster: Roster) -> dict[int, NodeId]:
-    """The members of a roster by their tags."""
+    """Return a mapping from the 63-bit hash of each roster member's id to the id itself."""
     return {tag_of(node): node for node in roster.members}
 
 
 def decode_entry(record: Record) -> StatementEntry:
-    """The statement of a record, not yet verified. Raises ProtocolError "bad-record"."""
+    """Decode the statement in a signed record, without verifying the signature.
+
+    Raises:
+        ProtocolError: "bad-record" if the statement cannot be decoded.
+    """
     return _read(record.statement, record.signature)
 
 
@@ -130,9 +148,13 @@ def _read(data: bytes, signature: bytes) -> StatementEntry:
 
 
 def roster_of(records: Iterable[Record], verifier: Verifier) -> Roster:
-    """The roster of these records, whose order does not matter; its digest is of the statements.
+    """Verify signed records and build a roster from them.
 
-    Raises ProtocolError "bad-record", "bad-signature", or "twice-in-roster".
+    The roster's digest covers the statements only, and does not depend on the order of the records.
+
+    Raises:
+        ProtocolError: "bad-record" or "bad-signature" if a record is invalid, or "twice-in-roster"
+            if two records have the same author and kind.
     """
     by_tag: dict[int, StatementEntry] = {}
     for record in records:

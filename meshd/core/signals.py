@@ -1,7 +1,8 @@
-"""Signals: messages between the machines of one node.
+"""Signals: the messages that the state machines inside one node send to each other.
 
-A signal leaves a machine as an effect and reaches its subscribers as an event (`meshd/node.py` has
-the table). Drivers also get those that concern them, such as payloads for applications.
+A signal leaves a machine as an effect and reaches its subscribers as an event. `meshd/node.py` has
+the table of subscribers. The driver also receives the signals that concern it, such as payloads
+addressed to applications.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from protocols.types import Cid, Duration, Instant, LinkId, NodeId, PacketId
 
 @dataclass(frozen=True, slots=True)
 class BlobStored:
-    """The blob is complete, verified against its cid, and on disk."""
+    """A signal that a blob is complete, has been verified against its hash, and is on disk."""
 
     cid: Cid
     size: int
@@ -27,78 +28,103 @@ class BlobStored:
 
 @dataclass(frozen=True, slots=True)
 class PayloadOffered:
-    """An application or a machine of this node sends a payload to a node."""
+    """A request from a local application or machine to send a payload to a port on some node.
+
+    The forwarder wraps the payload in a packet and routes it to the destination.
+    """
 
     packet: PacketId
     destination: NodeId
     port: str
     payload: bytes
     lifetime_ns: Duration
+    """Time after which the packet is dropped if it has not been delivered."""
     durable: bool = False
-    """Each relay writes it to disk before it accepts it. On this node the sender must do so."""
+    """Whether each relay must write the packet to disk before acknowledging it.
+
+    On the source node, the sender is responsible for persisting the payload.
+    """
     priority: Priority = Priority.INTERACTIVE
     haul_bytes: int | None = None
-    """Bytes that the destination will fetch from here because of it; 0 only asks for link load."""
+    """Number of bytes that the destination will download from this node because of the payload.
+
+    The nodes on the path add the transfer to the load of their links, and the destination learns
+    their backlog. 0 only queries the backlog, and None does neither.
+    """
     avoid: tuple[tuple[NodeId, NodeId], ...] | UnsetType = UNSET
-    """Links that it is not to take while there are others."""
+    """Links, as pairs of nodes, that the packet should avoid if another route exists."""
 
 
 @dataclass(frozen=True, slots=True)
 class PayloadArrived:
+    """A signal that a payload addressed to a port on this node has been delivered."""
+
     packet: PacketId
     source: NodeId
     port: str
     payload: bytes
     sent_at: Instant
     hops: tuple[NodeId, ...]
+    """The nodes on the path that the packet took, in order."""
     arrived: tuple[Instant, ...]
+    """The mission time at which the packet reached each node in `hops`."""
     behind_ns: Duration = 0
-    """How long links on its path are busy, if it asked."""
+    """Time that the busiest link on the path needs to finish the transfers announced earlier.
+
+    This is 0 unless the sender set `PayloadOffered.haul_bytes`.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class PayloadLost:
-    """Custody ended without delivery: `code` is the reason, `node` the one that gave up."""
+    """A signal that a packet was dropped before it reached its destination."""
 
     packet: PacketId
     port: str
     destination: NodeId
     code: str
+    """The error code that gives the reason for the drop."""
     node: NodeId
+    """The node that dropped the packet."""
 
 
 @dataclass(frozen=True, slots=True)
 class PayloadAccepted:
-    """The first hop has accepted a bulk payload of this node: there is room for another."""
+    """A signal that the first hop has acknowledged a bulk payload sent by this node.
+
+    Senders use it for flow control: there is now room to offer another payload.
+    """
 
     packet: PacketId
 
 
 @dataclass(frozen=True, slots=True)
 class LinkReady:
-    """The handshake with a neighbour is complete. `planned`: a predicted contact covers the
-    link.
-    """
+    """A signal that the handshake with a neighbour is complete and the link can carry traffic."""
 
     link: LinkId
     node: NodeId
     planned: bool
+    """Whether the contact plan predicts this link. False for a standing link."""
     delay_ns: Duration
+    """The one-way delay of the link."""
 
 
 @dataclass(frozen=True, slots=True)
 class LinkLost:
-    """A ready link went down, or a planned one never came up. `expected`: its contact has ended."""
+    """A signal that a link to a neighbour has gone down, or that a required link failed to open."""
 
     link: LinkId | None
+    """The link that went down, or None if it never came up."""
     node: NodeId
     expected: bool
+    """Whether the link ended because its predicted contact was over, which is not a failure."""
     code: str
 
 
 @dataclass(frozen=True, slots=True)
 class MessageReceived:
-    """One decoded message of a neighbour with a ready link."""
+    """A signal that carries one decoded message from a neighbour whose handshake is complete."""
 
     link: LinkId
     node: NodeId
@@ -107,17 +133,21 @@ class MessageReceived:
 
 @dataclass(frozen=True, slots=True)
 class Publish:
-    """Sign a statement of this node and spread it."""
+    """A request to sign a statement about this node and spread it through the mesh by gossip."""
 
     body: Body
     ttl_ns: Duration
+    """The time to live of the statement."""
     anew: bool = False
-    """Also if all nodes know it already."""
+    """Whether to publish the statement even if all nodes already know it, as from the roster."""
 
 
 @dataclass(frozen=True, slots=True)
 class StatementAccepted:
-    """A newer verified statement of an author, possibly this node, has replaced the last."""
+    """A signal that gossip has verified a new statement, which replaces the author's previous one.
+
+    The signal is also emitted for this node's own statements.
+    """
 
     author: NodeId
     body: Body
@@ -126,7 +156,7 @@ class StatementAccepted:
 
 @dataclass(frozen=True, slots=True)
 class VerdictChanged:
-    """Membership has another verdict on a node."""
+    """A signal that failure detection now considers a node alive, suspect or dead ("gone")."""
 
     node: NodeId
     verdict: Literal["alive", "suspect", "gone"]
@@ -134,7 +164,9 @@ class VerdictChanged:
 
 @dataclass(frozen=True, slots=True)
 class TrustRevoked:
-    """The certificate of a node is no longer valid: drop its statements and its links."""
+    """A signal that a node's certificate is no longer valid, so its statements and links
+    must go.
+    """
 
     node: NodeId
     code: str
@@ -142,35 +174,43 @@ class TrustRevoked:
 
 @dataclass(frozen=True, slots=True)
 class StandingLinkRequested:
-    """Want a link that no plan predicts, or no longer: from a user (`meshd connect`), kept over
-    restarts, or, unless `keep`, from `Bootstrap`. To remove one address leaves the others.
+    """A request to add or remove a standing link, a link that no contact plan predicts.
+
+    The request comes from a user (`meshd connect`) or from `Bootstrap`.
     """
 
     node: NodeId
     address: str
     wanted: bool = True
+    """True to add the address, False to remove it. The node's other addresses are unaffected."""
     keep: bool = True
+    """Whether the link is persisted across restarts. `Bootstrap` sets this to False."""
 
 
 @dataclass(frozen=True, slots=True)
 class RoutesChanged:
-    """The router has new information: packets in custody may have another path."""
+    """A signal that routing information has changed, so waiting packets may now have a route."""
 
 
 @dataclass(frozen=True, slots=True)
 class BlobWanted:
-    """Fetch a blob from a node that has it, unless it is already here. The fetch fails when no
-    piece has come for `lifetime_ns`.
+    """A request to download a blob from the node `source`, unless it is already stored locally.
+
+    The outcome is `BlobStored` or `BlobFailed`. The blob stays pinned until `BlobUnwanted`.
     """
 
     cid: Cid
     source: NodeId
     lifetime_ns: Duration
+    """Idle timeout: the download fails if no piece arrives for this long."""
 
 
 @dataclass(frozen=True, slots=True)
 class BlobPushed:
-    """A node is about to need this blob: send it there now, if it is here and small."""
+    """A request to send a blob to a node that is about to need it, without waiting to be asked.
+
+    Nothing is sent unless the blob is small and stored locally.
+    """
 
     cid: Cid
     node: NodeId
@@ -178,8 +218,9 @@ class BlobPushed:
 
 @dataclass(frozen=True, slots=True)
 class BlobUnwanted:
-    """Release one BlobWanted, or the output of a shard. Without any left the blob may be dropped,
-    and its fetch ends.
+    """A request to release one reference to a blob, held by a `BlobWanted` or as a shard's output.
+
+    When the last reference is released, any download of the blob ends and the blob may be evicted.
     """
 
     cid: Cid
@@ -187,7 +228,7 @@ class BlobUnwanted:
 
 @dataclass(frozen=True, slots=True)
 class BlobFailed:
-    """A wanted blob could not be fetched."""
+    """A signal that the download of a blob, requested with `BlobWanted`, has failed."""
 
     cid: Cid
     code: str
@@ -213,3 +254,4 @@ Signal: TypeAlias = (
     | BlobUnwanted
     | BlobFailed
 )
+"""Any message that one machine emits as an effect and other machines receive as an event."""

@@ -1,5 +1,5 @@
-"""What people bring, made plain: bytes to text, tables, places. Read `text.py` first.
+"""Tolerant parsers for the input that users supply: text files, tables, places and functions.
 
-`adapters/user_files.py` opens the files; `sky/timescale.py` reads times. Nothing here is heavy to
-import: settings and job files use it too.
+Read `text.py` first. `adapters/user_files.py` opens the files, and `sky/timescale.py` parses times.
+Settings and job files use this package too, so it avoids slow imports.
 """

@@ -1,7 +1,7 @@
-"""Functions that people write themselves, named as `mine.py:four_nearest`.
+"""Loads user-written Python functions, which settings refer to as in `mine.py:four_nearest`.
 
-A `UserFunction` holds the text of its file, so it travels to other processes and is compared by
-content. Nothing of that text runs before `load`.
+A `UserFunction` holds the source text of its file, so it can be sent to other processes and
+compared by content. None of the user's code runs until `load` is called.
 """
 
 from __future__ import annotations
@@ -21,11 +21,15 @@ from meshd.names import did_you_mean
 from protocols.errors import InputError
 
 CODE = "bad-function"
+"""The error code for any problem with a user-written function."""
 
 
 @dataclass(frozen=True, slots=True)
 class UserFunction:
-    """A function of a Python file. Two are equal when name and text are, wherever the file is."""
+    """A function in a user's Python file, together with the source text of that file.
+
+    Two instances are equal if their names and source texts are equal, whatever their paths.
+    """
 
     file: str = field(compare=False)
     name: str
@@ -36,16 +40,22 @@ class UserFunction:
 
     @property
     def digest(self) -> str:
+        """A 16-digit hexadecimal hash of the function's name and the file's source text."""
         return hashlib.sha256(f"{self.name}\n{self.source}".encode()).hexdigest()[:16]
 
     def load(self, *parameters: str) -> Callable[..., Any]:
-        """Run the file anew, and return its function of these parameters.
+        """Execute the file in a new module, and return the function.
 
-        Raises InputError "bad-function", as do the other methods.
+        Args:
+            *parameters: The names of the positional arguments that the function must accept.
+
+        Raises:
+            InputError: "bad-function" if the file raises an exception, or if the function is
+                missing or has the wrong signature.
         """
         module = ModuleType(f"meshd_user_{self.digest}")
         module.__file__ = self.file
-        sys.modules[module.__name__] = module  # dataclasses look their module up
+        sys.modules[module.__name__] = module  # `dataclass` looks up the defining module here
         with self.running("while the file was loaded"):
             exec(compile(self.source, self.file, "exec", dont_inherit=True), vars(module))
         function: Callable[..., Any] | None = getattr(module, self.name, None)
@@ -59,11 +69,17 @@ class UserFunction:
         return function
 
     def error(self, message: str) -> InputError:
+        """Return a "bad-function" error whose message starts with this function's file and name."""
         return InputError(CODE, f"{self} {message}")
 
     @contextmanager
     def running(self, when: str | Callable[[], str]) -> Iterator[None]:
-        """Turns whatever the user's code raises into an error with its file and line."""
+        """Convert any exception from user code into an `InputError` that gives the file and line.
+
+        Args:
+            when: A description of what was being done, for the error message, or a function that
+                returns such a description.
+        """
         try:
             yield
         except (Exception, SystemExit) as error:
@@ -79,18 +95,24 @@ class UserFunction:
 
 
 def is_function_name(text: object) -> bool:
-    """Whether a setting names a file of Python, and nothing built in."""
+    """Return whether a setting refers to a user's Python file rather than a built-in choice."""
     return isinstance(text, str) and (text.endswith(".py") or ".py:" in text)
 
 
 def split_function_name(text: str) -> tuple[str, str]:
-    """The file and the function; the second is "" where it is left out."""
+    """Split `FILE.py:FUNCTION` into the file and the function name, which is "" if omitted."""
     file, _, name = text.rpartition(":")
     return (text, "") if text.endswith(".py") else (file, name.strip())
 
 
 def functions_in(file: str, source: str) -> dict[str, tuple[str, ...]]:
-    """The public functions of a file, with their parameters that have no default."""
+    """Map each public top-level function in Python source to its required positional parameters.
+
+    The source is parsed but not executed.
+
+    Raises:
+        InputError: "bad-function" if the source has a syntax error.
+    """
     try:
         body = ast.parse(source, file).body
     except (SyntaxError, ValueError) as error:

@@ -1,4 +1,8 @@
-"""Places as people write them: `67.88,21.07`, `Esrange=67.88N,21.07E,340`, lists and tables."""
+"""Parses places on the ground from command-line lists and from tables of stations.
+
+A place is a name, a pair of coordinates such as `67.88,21.07`, or a named point with an optional
+height such as `Esrange=67.88N,21.07E,340`.
+"""
 
 from __future__ import annotations
 
@@ -14,18 +18,25 @@ from protocols.errors import InputError
 _NUMBER = re.compile(
     r"([+\u2212-]?)((?:\d+\.?\d*|\.\d+)(?:e[+-]?\d+)?) ?°? ?([NSEWM]?)", re.I | re.A
 )
-_FORM = "write LATITUDE,LONGITUDE or NAME=LATITUDE,LONGITUDE,METRES, and ; between such places"
+"""Pattern for a coordinate or height. Its groups are the sign, the digits and N, S, E, W or M."""
+
+_FORM = "write LATITUDE,LONGITUDE or NAME=LATITUDE,LONGITUDE,METRES, and put ; between places"
+"""The syntax hint that is appended to errors about a malformed place."""
+
 _COLUMNS = (
     r"((GROUND_)?STATION_|SITE_)?NAME|(GROUND_)?STATION|SITE|CITY|LOCATION|ANTENNA|PLACE",
     r"LAT(ITUDE)?(_DEG(REES?)?)?(_N)?",
     r"(LON(G(ITUDE)?)?|LNG)(_DEG(REES?)?)?(_E)?",
     r"(ALT(ITUDE)?|H(EIGHT)?|ELEV(ATION)?)(_(?!MASK|DEG|MIN)\w+)?",
 )
+"""Patterns for the normalised headings of the name, latitude, longitude and height columns."""
+
 _METRES_IN = {"": 1.0, "M": 1.0, "METERS": 1.0, "METRES": 1.0, "KM": 1e3, "FT": 0.3048}
+"""Number of metres in each unit that the heading of a height column may name."""
 
 
 class Point(NamedTuple):
-    """A place in degrees north and east, and metres above the ellipsoid."""
+    """A named location, in degrees north and east and in metres above the ellipsoid."""
 
     name: str
     latitude_deg: float
@@ -37,7 +48,11 @@ class Point(NamedTuple):
 
 
 def split_places(lists: Iterable[str] | None) -> list[str]:
-    """The places in `London,Esrange=67.88,21.07;50,5`: a number continues the place before it."""
+    """Split comma- or semicolon-separated lists into individual places.
+
+    A number after a comma belongs to the coordinates before it, so
+    `London,Esrange=67.88,21.07;50,5` gives three places.
+    """
     places: list[str] = []
     for part in plain_blanks(";".join(lists or ())).split(";"):
         is_open = False
@@ -51,32 +66,41 @@ def split_places(lists: Iterable[str] | None) -> list[str]:
 
 
 def is_station_file(place: str) -> bool:
-    """By its ending or its folder, which no city has."""
+    """Return whether a place is the path of a station file, judging by its suffix or prefix."""
     has_ending = place.lower().endswith((".csv", ".tsv", ".txt", ".gz", ".zip"))
     return has_ending or place.startswith(("/", "./", "../", "~"))
 
 
 def parse_point(text: str) -> Point | None:
-    """None for a name. Raises InputError "bad-station"."""
+    """Parse `[NAME=]LATITUDE,LONGITUDE[,METRES]`, or return None if the text is just a name.
+
+    Raises:
+        InputError: "bad-station" if the coordinates are malformed or out of range.
+    """
     name, equals, rest = plain_blanks(text).rpartition("=")
     words = [word.strip() for word in rest.split(",")]
     if not equals and not (len(words) > 1 and _NUMBER.fullmatch(words[0].lstrip("+-"))):
         return None
     if len(words) not in (2, 3):
-        raise InputError("bad-station", f"{text!r} is no place; {_FORM}")
+        raise InputError("bad-station", f"{text!r} is not a place; {_FORM}")
     return _point(name.strip(), words)
 
 
 def name_of_place(text: str) -> str:
-    """What a sky calls the station of a place."""
+    """Return the name that the ground station for a place will have in the constellation."""
     point = parse_point(text) if "," in text else None
     return text if point is None else point.name
 
 
 def parse_station_table(text: str) -> list[Point]:
-    """Columns by their header, or without one in the order of `Point`.
+    """Parse a CSV-like table of ground stations.
 
-    Raises InputError "bad-station" with the line, "bad-csv".
+    Columns are identified by their headings. A table without a header must have the columns name,
+    latitude, longitude and optionally height, in that order.
+
+    Raises:
+        InputError: "bad-station" if a row is invalid, with its line number, or if there are no
+            rows; "bad-csv" if the table itself cannot be parsed.
     """
     first = text.lstrip().partition("\n")[0]
     cells = split_row(plain_blanks(first))
@@ -92,14 +116,14 @@ def parse_station_table(text: str) -> list[Point]:
         except InputError as error:
             raise InputError("bad-station", f"line {row.line - added}: {error.message}") from None
     if not points:
-        raise InputError("bad-station", "it has a header, and no station")
+        raise InputError("bad-station", "the table has a header but no stations")
     return points
 
 
 def _find_columns(header: Iterable[str]) -> list[str | None]:
-    header = sorted(
-        header, key=lambda name: not re.search("NAME|^ALT|^HEIGHT", name)
-    )  # surest first
+    """Return the headings of the name, latitude, longitude and height columns; None if absent."""
+    # Prefer unambiguous names: ELEVATION, for example, may also be an angle.
+    header = sorted(header, key=lambda name: not re.search("NAME|^ALT|^HEIGHT", name))
     return [next((name for name in header if re.fullmatch(form, name)), None) for form in _COLUMNS]
 
 
@@ -118,7 +142,8 @@ def _point_in(row: TableRow) -> Point:
         and len(words[0].partition(".")[2]) != 3
     ):
         message = (
-            f"the height {words[2]} may part thousands: write it without that mark, or its last 0"
+            f"the height {words[2]} may contain a thousands separator: "
+            "remove the separator, or the last 0 if it is a decimal point"
         )
         raise InputError("bad-station", message)
     point = _point(name, words if words[2] else words[:2])
@@ -128,11 +153,11 @@ def _point_in(row: TableRow) -> Point:
 def _point(name: str, words: list[str]) -> Point:
     latitude, longitude, *height = map(_coordinate, words, ("NS", "EW", "M"))
     if not (-90 <= latitude <= 90 and -180 <= longitude <= 360):
-        message = f"no place on the ground: latitude {latitude:g}, longitude {longitude:g}"
+        message = f"coordinates out of range: latitude {latitude:g}, longitude {longitude:g}"
         raise InputError(
             "bad-station", f"{message}; latitudes are -90 to 90, longitudes -180 to 360"
         )
-    if not name and min(latitude, longitude) < 0:  # names are compared without their signs
+    if not name and min(latitude, longitude) < 0:  # name comparison ignores minus signs
         name = (
             f"{abs(latitude):.10g}{'NS'[latitude < 0]},{abs(longitude):.10g}{'EW'[longitude < 0]}"
         )
@@ -140,14 +165,15 @@ def _point(name: str, words: list[str]) -> Point:
 
 
 def _coordinate(word: str, letters: str) -> float:
+    """Parse a coordinate or height that may end in one of `letters`. S and W negate the value."""
     found = _NUMBER.fullmatch(word)
     if found is None or found[3].upper() not in letters:
         what = {"NS": "latitude", "EW": "longitude", "M": "height in metres"}[letters]
-        raise InputError("bad-station", f"{word!r} is no {what}; {_FORM}")
+        raise InputError("bad-station", f"{word!r} is not a {what}; {_FORM}")
     sign = found[1].strip("+")
     digits = found[2]
     letter = found[3].upper().strip("M")
     if (sign and letter) or (found[1] and letter in ("S", "W")):
-        message = f"{word!r} has its direction twice: give the sign or the letter"
+        message = f"{word!r} gives its direction twice: use either a sign or a letter"
         raise InputError("bad-station", message)
     return 0.0 - float(digits) if sign or letter in ("S", "W") else float(digits)

@@ -1,4 +1,7 @@
-"""Tables as spreadsheets and pandas save them: any usual delimiter, titles, decimal commas."""
+"""Parses tables as spreadsheets and pandas export them.
+
+The parser detects the delimiter, skips title lines above the header, and accepts decimal commas.
+"""
 
 from __future__ import annotations
 
@@ -14,28 +17,41 @@ from meshd.names import fold
 from protocols.errors import InputError
 
 DELIMITERS = "\t;|,"
-"""The comma last: beside another delimiter it is a decimal one."""
+"""The column delimiters to try, in order. The comma is last because it may be a decimal comma."""
 
 TITLE_LINES_MAX = 1_000
+"""Maximum number of lines searched for the header row."""
 
 _DECIMAL_COMMA = re.compile(r"[+-]?\d*,\d+([eE][+-]?\d+)? ?°? ?[NSEW]?", re.ASCII)
+"""Pattern for a number with a decimal comma, optionally followed by ° and a compass letter."""
+
 _COMMENT = re.compile(r"#(?!\d|N/A|\w+[!?])")
-"""Not the name "#1", nor a spreadsheet's "#REF!"."""
+"""Pattern for the start of a comment row. It excludes names like "#1" and errors like "#REF!"."""
 _DECIMAL_POINT = re.compile(r"[+-]?\d*\.\d+", re.ASCII)
+"""Pattern for a number with a decimal point."""
 
 
 class TableRow(NamedTuple):
-    """The line on which a row begins, and its cells by column; or why it has none."""
+    """One data row of a table, or the reason why the row is malformed."""
 
     line: int
+    """The number of the line on which the row starts, counted from 1."""
     cells: dict[str, str]
+    """The text of each cell, keyed by normalised column heading. Empty for a malformed row."""
     fault: str = ""
+    """The reason why the row is malformed, or "" if it is valid."""
 
 
 def read_table(text: str, is_header: Callable[[list[str]], bool]) -> Iterator[TableRow]:
-    """The rows below the first line whose columns, written as `MEAN_MOTION`, are the header.
+    """Find the header of a table, and return an iterator over the data rows below it.
 
-    Raises InputError "bad-csv".
+    Args:
+        text: The table, which may start with title lines.
+        is_header: Decides whether a line is the header. It receives the line's cells normalised to
+            upper case with underscores, such as `MEAN_MOTION`.
+
+    Raises:
+        InputError: "bad-csv" if there is no header or, during iteration, if the CSV is malformed.
     """
     lines = io.StringIO(plain_blanks(text))
     for number, line in enumerate(islice(lines, TITLE_LINES_MAX), start=1):
@@ -47,7 +63,7 @@ def read_table(text: str, is_header: Callable[[list[str]], bool]) -> Iterator[Ta
 
 
 def split_row(line: str, delimiter: str = "") -> list[str]:
-    """The cells of one line, parted by this delimiter or by the first that it has."""
+    """Split a line into cells, by default at the first of `DELIMITERS` that occurs in it."""
     delimiter = delimiter or next((each for each in DELIMITERS if each in line), ",")
     try:
         return _plain(next(csv.reader([line], delimiter=delimiter, skipinitialspace=True), []))
@@ -72,7 +88,7 @@ def _rows(
             if not any(cells) or _COMMENT.match("".join(cells)):
                 continue
             if set(_columns(cells[:2])) <= set(header) and is_header(_columns(cells)):
-                header = _columns(cells)  # of the next of several joined files
+                header = _columns(cells)  # concatenated files each have their own header
                 width = _width(header)
                 continue
             if len(cells) >= width and not any(cells[len(header) :]):
@@ -96,7 +112,11 @@ def _columns(cells: list[str]) -> list[str]:
 
 
 def _plain(cells: list[str]) -> list[str]:
-    """Beside decimal points, the comma in 1,200 may part thousands: it stays, and is refused."""
+    """Strip whitespace from the cells of a row, and convert decimal commas to decimal points.
+
+    In a row that also has decimal points, the comma in 1,200 may be a thousands separator. Such a
+    cell is left unchanged, so that it is rejected later instead of being misread.
+    """
     cells = [cell.strip() for cell in cells]
     if not any("," in cell for cell in cells):
         return cells

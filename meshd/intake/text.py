@@ -1,4 +1,4 @@
-"""From the bytes of a file to its text: archives, encodings, line ends and odd blanks."""
+"""Converts a file's bytes to text, handling archives, encodings, line ends and Unicode spaces."""
 
 from __future__ import annotations
 
@@ -12,12 +12,14 @@ from typing import NamedTuple
 from protocols.errors import InputError
 
 _MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),  # before UTF-16's, with which it begins
+    (codecs.BOM_UTF32_LE, "utf-32"),  # first, because it starts with the UTF-16 mark
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
     (codecs.BOM_UTF8, "utf-8"),
 )
+"""Each byte-order mark with the encoding that it indicates, in the order to test them."""
+
 _OTHER_FILES = {
     b"BZh91AY": "packed with bzip2; unpack it",
     b"\xfd7zXZ": "packed with xz; unpack it",
@@ -26,26 +28,43 @@ _OTHER_FILES = {
     b"{\\rtf": "rich text; save it as plain text",
     b"%PDF": "a PDF document, not plain text",
 }
+"""The magic bytes of unsupported file types, each with the advice for the error message."""
+
 _DECLARED = re.compile(rb"""\s*<\?xml[^>]*?encoding\s*=\s*["']([\w.:-]+)""")
+"""Pattern that captures the encoding named in an XML declaration."""
+
 _BLANKS = "\xa0\u2007\u2009\u202f\u3000"
+"""The no-break and other Unicode spaces that are treated as ordinary spaces."""
+
 _UNSEEN = "\ufeff\u200b"
+"""The invisible characters that are removed: the byte-order mark and the zero-width space."""
+
 _QUOTED_OR_ODD = re.compile(
     r'"""(?:[^\\]|\\.)*?"{3,5}|' + r"'{3}.*?'{3,5}|" + r""""(?:[^"\\\n]|\\.)*"|'[^'\n]*'|#[^\n]*|"""
     f"([{_BLANKS}{_UNSEEN}])",
     re.DOTALL,
 )
+"""Pattern for a TOML or JSON string or comment, or else, in group 1, one unusual space
+character.
+"""
 
 
 class Document(NamedTuple):
-    """A text, the name of its file, and what its owner should know of how it was read."""
+    """The decoded text of a file, with the file's name."""
 
     file: str
     text: str
     warning: str = ""
+    """A warning for the user if the encoding had to be guessed, otherwise ""."""
 
 
 def unpack(data: bytes, file: str, bytes_max: int) -> Iterator[tuple[str, bytes]]:
-    """The files in gzip or zip, or the file itself. Raises InputError "unreadable-file"."""
+    """Yield the name and content of each file in a gzip or zip archive, or of the file itself.
+
+    Raises:
+        InputError: "unreadable-file" if the archive is damaged or an Office document, or if the
+            unpacked content exceeds `bytes_max` in total.
+    """
     parts = (
         _members(data, file, bytes_max)
         if data.startswith((b"\x1f\x8b", b"PK\x03\x04"))
@@ -61,7 +80,7 @@ def unpack(data: bytes, file: str, bytes_max: int) -> Iterator[tuple[str, bytes]
 
 def _members(data: bytes, file: str, bytes_max: int) -> Iterator[tuple[str, bytes]]:
     import gzip
-    import zipfile  # 10 ms
+    import zipfile  # imported lazily because it takes 10 ms
 
     try:
         if not data.startswith(b"PK"):
@@ -73,7 +92,7 @@ def _members(data: bytes, file: str, bytes_max: int) -> Iterator[tuple[str, byte
                 "unreadable-file", f"{file} is an Office document; save it as CSV or plain text"
             )
         for name in sorted(archive.namelist()):
-            if name.rpartition("/")[2][:1] not in ("", "."):  # folders, and what macOS adds
+            if name.rpartition("/")[2][:1] not in ("", "."):  # skip folders and hidden macOS files
                 with archive.open(name) as member:
                     yield f"{file}/{name}", member.read(bytes_max + 1)
     except (OSError, EOFError, ValueError, RuntimeError, zlib.error, zipfile.BadZipFile) as error:
@@ -81,9 +100,12 @@ def _members(data: bytes, file: str, bytes_max: int) -> Iterator[tuple[str, byte
 
 
 def decode(data: bytes, file: str) -> Document:
-    """The text, without a byte-order mark and with Unix line ends.
+    """Decode a file's bytes to text with Unix line endings and no byte-order mark.
 
-    Raises InputError "unreadable-file".
+    The encoding is detected. Invalid UTF-8 is decoded as Windows-1252, with a warning.
+
+    Raises:
+        InputError: "unreadable-file" if the data is not text or cannot be decoded.
     """
     for start, what in _OTHER_FILES.items():
         if data.startswith(start):
@@ -102,15 +124,18 @@ def decode(data: bytes, file: str) -> Document:
             raise InputError("unreadable-file", f"{warning}: is it cut short?") from None
         text = data.removeprefix(codecs.BOM_UTF8).decode("cp1252", "replace")
         warning += ": the file is read as Windows-1252; check its names, and save it as UTF-8"
-    text = text.lstrip("\ufeff").rstrip("\x00\x1a")  # the end of a file under DOS
+    text = text.lstrip("\ufeff").rstrip("\x00\x1a")  # DOS end-of-file padding
     if "\x00" in text:
         raise InputError(
-            "unreadable-file", f"{file} is not text; of archives, gzip and zip are read"
+            "unreadable-file", f"{file} is not text; only gzip and zip archives are supported"
         )
     return Document(file, re.sub(r"\r\r?\n|\r", "\n", text) if "\r" in text else text, warning)
 
 
 def _encoding_of(data: bytes) -> str:
+    """Detect the encoding from a byte-order mark, the pattern of zero bytes or an XML
+    declaration.
+    """
     for mark, encoding in _MARKS:
         if data.startswith(mark):
             return encoding
@@ -123,25 +148,29 @@ def _encoding_of(data: bytes) -> str:
             return encoding
     declared = _DECLARED.match(head)
     name = declared[1].decode().lower() if declared else "utf-8"
-    return "utf-8" if name.startswith("utf") else name  # what was read as ASCII is no UTF-16
+    # The declaration was readable as ASCII, so the file is not UTF-16 even if it claims to be.
+    return "utf-8" if name.startswith("utf") else name
 
 
 def plain_blanks(text: str) -> str:
-    """No-break spaces as blanks, and without the marks that joined files have in their middle."""
+    """Replace Unicode spaces with ordinary ones, and remove zero-width spaces and byte-order marks.
+
+    Byte-order marks occur in the middle of a text when files have been concatenated.
+    """
     for odd in () if text.isascii() else _BLANKS + _UNSEEN:
         text = text.replace(odd, " " * (odd in _BLANKS))
     return text
 
 
 def plain_blanks_outside_quotes(text: str) -> str:
-    """The same for TOML and JSON, whose strings stay as they are."""
+    """Normalise Unicode spaces in TOML or JSON text, leaving strings and comments unchanged."""
     if text.isascii():
         return text
     return _QUOTED_OR_ODD.sub(lambda found: plain_blanks(found[1]) if found[1] else found[0], text)
 
 
 def describe(text: str) -> str:
-    """What a text in no known format seems to be, for a message."""
+    """Describe what a text in an unrecognised format appears to be, for use in an error message."""
     first = text.lstrip().partition("\n")[0].strip()[:100]
     if is_web_page(text):
         title = re.search(r"<title[^>]*>([^<]{1,100})", text, re.IGNORECASE)
@@ -149,9 +178,10 @@ def describe(text: str) -> str:
             f"it is a web page ({title[1].strip() if title else first}): download the data itself"
         )
     if first.startswith(("GP data has not updated", "No GP data found", "Invalid query")):
-        return f"it is a notice of CelesTrak instead of data: {first!r}"
+        return f"it is a notice from CelesTrak instead of data: {first!r}"
     return f"it begins with {first!r}" if first else "it is empty"
 
 
 def is_web_page(text: str) -> bool:
+    """Return whether a text looks like HTML, judging by its first 1,024 characters."""
     return re.search(r"(^|>)\s*<(!doctype html|html)[\s>]", text[:1_024], re.IGNORECASE) is not None

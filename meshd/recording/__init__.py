@@ -1,17 +1,17 @@
-"""Recordings: the events of a node with their instants, and a checksum of each effect.
+"""Records a node's events with their timestamps, and a checksum of each effect, for replay.
 
-A node decides by its configuration, its seed and its events alone, so a recording can be replayed
-(`sim/replay.py`). It has everything that the node received, forwarded and stored, and the
-signatures made with its key, but not the key.
+A node's decisions depend only on its configuration, its random seed and its events, so
+`sim/replay.py` can reproduce them exactly. A recording contains all data that the node received,
+forwarded and stored, and the signatures that it made, but not its private key.
 
-| module     | what it does                                        |
-|------------|-----------------------------------------------------|
-| `entries`  | the entries of a recording: read this first         |
-| `journal`  | records a running node                              |
-| `events`   | events as bytes, and back                           |
-| `plans`    | contact plans as bytes, to the last bit, and back   |
-| `stream`   | the file: compressed blocks, each with a checksum   |
-| `tags`     | the stored names of events and effects              |
+| module     | what it does                                                |
+|------------|-------------------------------------------------------------|
+| `entries`  | defines the entries of a recording; read this first         |
+| `journal`  | records a running node                                      |
+| `events`   | encodes and decodes events                                  |
+| `plans`    | encodes and decodes contact plans, bit for bit              |
+| `stream`   | defines the file format: compressed blocks with checksums   |
+| `tags`     | lists the names under which events and effects are stored   |
 """
 
 from meshd.recording.entries import (

@@ -1,4 +1,4 @@
-"""The entries of a recording, in order. Each is a msgpack array with a tag."""
+"""Defines the entries that make up a recording. Each is stored as a tagged msgpack array."""
 
 from __future__ import annotations
 
@@ -12,34 +12,44 @@ from meshd.sky.sky import Kind
 from protocols.types import Duration, Instant
 
 Why: TypeAlias = Literal["stopped", "full", "behind"]
-"""How a recording ends: with its daemon, at its largest size, or because the disk was too slow."""
+"""The reason why a recording ended.
+
+"stopped" means that the daemon stopped, "full" that the file reached its size limit, and "behind"
+that the disk could not keep up.
+"""
 
 Summary: TypeAlias = tuple[str, int]
-"""An effect: its tag, and the CRC-32 of its msgpack."""
+"""The recorded form of an effect: its tag and the CRC-32 of its msgpack encoding."""
 
 
 class RecordingHeader(msgspec.Struct, frozen=True, array_like=True, tag="header"):
-    """The first entry: all that a node is created from, except its key."""
+    """The first entry of a recording, with everything needed to recreate the node except
+    its key.
+    """
 
     meshd: str
+    """The version of meshd that made the recording. Other versions may decide differently."""
     python: str
-    """Versions: others may decide differently."""
+    """The version of Python that made the recording. Other versions may decide differently."""
     node: NodeConfig
     seed: str | int
-    """The seed of the node's `random.Random`."""
+    """The seed of the node's random number generator, a `random.Random`."""
     started_at: Instant
     epoch: Instant
     speed: float
-    """Of the mission clock. A replay does not need it, as every event has its instant."""
+    """The speed of the mission clock. Replay does not need it, since every event has a
+    timestamp.
+    """
     revision: int = 0
-    """`meshd.core.revision.REVISION` of the node that was recorded."""
+    """The recorded node's `meshd.core.revision.REVISION`, which selects its behaviour in replay."""
 
 
 class RecordedPlan(msgspec.Struct, frozen=True, array_like=True, tag="plan"):
-    """A contact plan, once for each digest, before the first `PlanLoaded` that refers to it.
+    """A contact plan in a recording, stored once, before the first `PlanLoaded` that refers to it.
 
-    It has the computed columns and states, not the elements: between processors sines differ in the
-    last bit, and a replay must not.
+    The entry holds the computed contacts and state vectors instead of the orbital elements.
+    Trigonometric functions differ in the last bit between processors, so a recomputed plan could
+    make a replay diverge.
     """
 
     sky_digest: str
@@ -50,28 +60,34 @@ class RecordedPlan(msgspec.Struct, frozen=True, array_like=True, tag="plan"):
     start: Instant
     end: Instant
     columns: tuple[bytes, bytes, bytes, bytes, bytes]
-    """a, b, begin and finish as little-endian int64, rate_bps as float64."""
+    """The contact table's columns: a, b, begin and finish as int64, then rate_bps as float64.
+
+    All values are little-endian.
+    """
     first: Instant
+    """The time of the first sample in `states`."""
     step_ns: Duration
+    """Interval between two samples in `states`."""
     states: tuple[bytes, bytes]
-    """Positions and velocities, little-endian float64, (knots, sites, 3)."""
+    """Positions and velocities, as little-endian float64 arrays of shape (samples, sites, 3)."""
     sites_failed: tuple[PropagationFailure, ...]
 
 
 class RecordedEvent(msgspec.Struct, frozen=True, array_like=True, tag="event"):
-    """One event and its effects."""
+    """The entry for one event that the node handled, with checksums of the resulting effects."""
 
     at: Instant
     kind: str
+    """The tag of the event's class, from `meshd.recording.tags.TAGS`."""
     body: msgspec.Raw
     proofs: tuple[bytes, ...]
-    """Signatures and packet codes that the node made with its key for this event, in order."""
+    """The signatures and packet MACs that the node computed while handling the event, in order."""
     effects: tuple[Summary, ...] | None
-    """None: the node failed at this event."""
+    """The tag and checksum of each effect, or None if the node crashed on this event."""
 
 
 class RecordingEnd(msgspec.Struct, frozen=True, array_like=True, tag="ended"):
-    """The last entry. A recording without it was cut off, by a loss of power or kill -9."""
+    """The last entry of a recording. It is missing if power was lost or the daemon was killed."""
 
     why: Why
 

@@ -1,6 +1,6 @@
-"""Events as bytes, and back: a tag, and the fields as msgpack.
+"""Encodes events as msgpack for a recording, and decodes them again.
 
-A plan is stored by its digest, a roster by its records.
+A contact plan is encoded as its digest, and a roster as its signed records.
 """
 
 from __future__ import annotations
@@ -21,10 +21,11 @@ from protocols.record import Record
 from protocols.types import Instant
 
 EVENTS: dict[str, type] = {TAGS[kind]: kind for kind in get_args(Event)}
+"""The class of each event, keyed by the tag under which recordings store it."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _FIELDS: dict[type, Any] = {PlanLoaded: str, RosterLoaded: tuple[Record, ...]}
-"""Events with shared objects, and the type that is stored instead."""
+"""The type that is stored in place of each event that holds a large shared object."""
 
 _decoders: dict[str, msgspec.msgpack.Decoder[Any]] = {
     name: msgspec.msgpack.Decoder(_FIELDS.get(kind, kind)) for name, kind in EVENTS.items()
@@ -32,7 +33,7 @@ _decoders: dict[str, msgspec.msgpack.Decoder[Any]] = {
 
 
 def encode_event(event: Event) -> bytes:
-    """The fields of an event as msgpack."""
+    """Encode the fields of an event as msgpack. The tag of its class is not included."""
     match event:
         case PlanLoaded(plan=plan):
             return _encode(plan.digest)
@@ -43,10 +44,20 @@ def encode_event(event: Event) -> bytes:
 
 
 def decode_event(kind: str, body: msgspec.Raw | bytes, plans: dict[str, ContactPlan]) -> Event:
-    """The event of these fields. Raises InputError "recording-damaged"."""
+    """Decode an event from its tag and its msgpack-encoded fields.
+
+    Args:
+        kind: The tag of the event's class.
+        body: The bytes that `encode_event` returned.
+        plans: The contact plans read so far, keyed by digest, which `PlanLoaded` refers to.
+
+    Raises:
+        InputError: "recording-damaged" if the event is unknown or malformed, or its plan is
+            missing.
+    """
     decoder = _decoders.get(kind)
     if decoder is None:
-        raise InputError("recording-damaged", f"no event is called {kind[:32]!r}")
+        raise InputError("recording-damaged", f"unknown event type {kind[:32]!r}")
     try:
         fields = decoder.decode(body)
     except MALFORMED as error:
@@ -57,12 +68,12 @@ def decode_event(kind: str, body: msgspec.Raw | bytes, plans: dict[str, ContactP
         return fields  # type: ignore[no-any-return]
     plan = plans.get(fields)
     if plan is None:
-        raise InputError("recording-damaged", f"plan {fields[:12]} was not kept")
+        raise InputError("recording-damaged", f"plan {fields[:12]} is not in the recording")
     return PlanLoaded(plan)
 
 
 def _roster(records: tuple[Record, ...]) -> Roster:
-    """The roster of these records, whose signatures were verified when it was recorded."""
+    """Rebuild a roster without checking its signatures, which were verified before recording."""
     try:
         return roster_of(records, lambda author, message, signature: True)
     except ProtocolError as error:
@@ -70,7 +81,7 @@ def _roster(records: tuple[Record, ...]) -> Roster:
 
 
 def events_of(entries: Iterable[Entry]) -> Iterator[tuple[Instant, Event, RecordedEvent]]:
-    """The events of a recording, each with its instant and its entry."""
+    """Decode the events in a recording, and yield each as (time, event, recorded entry)."""
     plans: dict[str, ContactPlan] = {}
     for entry in entries:
         if isinstance(entry, RecordedPlan):

@@ -1,4 +1,4 @@
-"""Records the events and effects of a running node. The bytes wait here until `take`."""
+"""Records the events and effects of a running node in memory, until they are written to disk."""
 
 from __future__ import annotations
 
@@ -17,7 +17,9 @@ from meshd.recording.tags import TAGS
 from protocols.types import Instant
 
 WAITING_BYTES_MAX = 256 << 20
-"""If the disk is this far behind, the journal ends ("behind") and the node continues."""
+"""Maximum backlog of unwritten bytes. Beyond it, recording stops ("behind") but the node
+runs on.
+"""
 
 Arguments = ParamSpec("Arguments")
 
@@ -25,7 +27,11 @@ _encode = msgspec.msgpack.Encoder().encode
 
 
 class Journal:
-    """The driver calls `begin` and `end` around each event, and `take` for the bytes."""
+    """An in-memory buffer of the encoded entries of a recording.
+
+    The driver calls `begin` before the node handles an event and `end` afterwards. The writer calls
+    `take` periodically to drain the buffer.
+    """
 
     def __init__(self, header: RecordingHeader) -> None:
         self._waiting = bytearray(frame_entry(header))
@@ -33,10 +39,15 @@ class Journal:
         self._open: tuple[Event, Instant] | None = None
         self._proofs: list[bytes] = []
         self.events = 0
+        """Number of events recorded so far."""
         self.ended: Why | None = None
+        """The reason why the recording ended, or None while it continues."""
 
     def record_proofs(self, prove: Callable[Arguments, bytes]) -> Callable[Arguments, bytes]:
-        """Wrap a signer or an authenticator so that its results are recorded."""
+        """Wrap a signing or MAC function so that its results are recorded with the current event.
+
+        A replay reuses these results, and so does not need the node's private key.
+        """
 
         def recorded(*arguments: Arguments.args, **keywords: Arguments.kwargs) -> bytes:
             proof = prove(*arguments, **keywords)
@@ -46,23 +57,25 @@ class Journal:
         return recorded
 
     def begin(self, event: Event, now: Instant) -> None:
-        """The node is about to handle this event."""
+        """Note that the node is about to handle `event` at mission time `now`."""
         self._proofs.clear()
         self._open = (event, now)
 
     def end(self, effects: list[Effect]) -> None:
-        """The node has handled the event, with these effects."""
+        """Record the event passed to `begin`, together with the effects that it produced."""
         self._close_event(tuple(map(summary, effects)))
 
     def close(self, why: Why) -> None:
-        """End the recording. An event without its `end` is one at which the node failed."""
+        """End the recording. An event that was begun but not ended is recorded as a crash."""
         if self.ended is None:
             self._close_event(None)
             self.ended = why
             self._waiting += frame_entry(RecordingEnd(why))
 
     def take(self) -> bytes:
-        """All entries since the last call, framed."""
+        """Remove and return the length-prefixed entries that have accumulated since the
+        last call.
+        """
         entries = bytes(self._waiting)
         self._waiting.clear()
         return entries
@@ -84,8 +97,10 @@ class Journal:
 
 
 def summary(effect: Effect) -> Summary:
-    """The tag and checksum of an effect, equal on every computer."""
+    """Return the tag and the CRC-32 of an effect, which are the same on every computer."""
     data = _encode(effect)
-    if data[:2] == b"\xde\x00" and data[2] < 16:  # msgspec sizes a map's head with unset fields
+    # msgspec counts unset fields when it chooses between the short and the long map header. Use
+    # the short one wherever it fits, so that adding an unset field does not change the checksum.
+    if data[:2] == b"\xde\x00" and data[2] < 16:
         data = bytes([0x80 | data[2]]) + data[3:]
     return TAGS[type(effect)], zlib.crc32(data)

@@ -1,4 +1,4 @@
-"""Contact plans as bytes, and back, with exactly the same contacts and light times."""
+"""Encodes contact plans for a recording, and restores identical contacts and light delays."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from protocols.errors import InputError
 
 
 def encode_plan(plan: ContactPlan) -> RecordedPlan:
-    """A plan as its columns. It must come from a sky: other plans have no trajectory to store."""
+    """Convert a contact plan to its entry in a recording.
+
+    The plan must have been computed from a constellation, as other plans have no trajectory.
+    """
     trajectory = plan.trajectory
     assert trajectory is not None, "only plans of a sky can be recorded"
     ints = (plan.a, plan.b, plan.begin, plan.finish)
@@ -34,7 +37,11 @@ def encode_plan(plan: ContactPlan) -> RecordedPlan:
 
 
 def decode_plan(recorded: RecordedPlan) -> ContactPlan:
-    """The recorded plan. Raises InputError "recording-damaged" for columns that do not match."""
+    """Rebuild a contact plan from its entry in a recording.
+
+    Raises:
+        InputError: "recording-damaged" if the sizes of the stored arrays are inconsistent.
+    """
     try:
         a, b, begin, finish, rate = recorded.columns
         columns = ContactColumns(_ints(a), _ints(b), _ints(begin), _ints(finish), _floats(rate))

@@ -1,8 +1,9 @@
-"""The file of a recording: a magic line, then blocks of entries, compressed as one stream.
+"""The file format of a recording: a magic line, followed by compressed blocks of entries.
 
-A block is its length, the CRC-32 of its bytes and the CRC-32 of these two (little-endian u32), then
-its bytes of a zlib stream. The stream is flushed at the end of each block, so a recording that was
-cut off can be read up to there. In a block each entry follows its length (u32).
+A block starts with three little-endian u32 values: the length of its body, the CRC-32 of the body,
+and the CRC-32 of those two values. The bodies together form one zlib stream, which is flushed at
+the end of each block so that a truncated file can be read up to its last complete block. Inside a
+block, each entry is preceded by its length as a u32.
 """
 
 from __future__ import annotations
@@ -17,48 +18,63 @@ from meshd.recording.entries import Entry, RecordingHeader
 from protocols.errors import MALFORMED, InputError
 
 FORMAT = 1
+"""The version number of the recording file format."""
+
 MAGIC = b"meshd recording %d\n" % FORMAT
+"""The first line of a recording, which identifies the file type and the format version."""
 
 BLOCK_BYTES_MAX = 1 << 30
-"""After decompression, so that a small file cannot fill the memory."""
+"""Maximum size of a block after decompression, which guards against decompression bombs."""
 
 LEVEL = 1
-"""Of zlib. On recordings of the demo, level 6 takes half as long again and saves a twentieth."""
+"""The zlib compression level. Level 6 takes 50% longer and saves 5% on recordings of the demo."""
 
 _LENGTH = struct.Struct("<I")
+"""Layout of the length prefix of an entry."""
+
 _BLOCK = struct.Struct("<II")
+"""Layout of the start of a block header: the length and the CRC-32 of the body."""
+
 _CHECK = struct.Struct("<I")
+"""Layout of the end of a block header: the CRC-32 of the header's other fields."""
+
 _HEADER_BYTES = _BLOCK.size + _CHECK.size
+"""Total size of a block header."""
+
 _FAMILY = b"meshd recording "
+"""The start of the magic line, which all format versions share."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decoder: msgspec.msgpack.Decoder[Entry] = msgspec.msgpack.Decoder(Entry)
 
 
 class BlockWriter:
-    """Compresses entries into blocks, which must be written in the same order."""
+    """A compressor of recording entries. Its blocks must be written in the order produced."""
 
     def __init__(self) -> None:
         self._zlib = zlib.compressobj(LEVEL)
 
     def block(self, entries: bytes) -> bytes:
-        """One block of entries from `frame_entry`."""
+        """Compress concatenated results of `frame_entry` into one block, including its header."""
         body = self._zlib.compress(entries) + self._zlib.flush(zlib.Z_SYNC_FLUSH)
         header = _BLOCK.pack(len(body), zlib.crc32(body))
         return header + _CHECK.pack(zlib.crc32(header)) + body
 
 
 def frame_entry(entry: Entry) -> bytes:
-    """An entry behind its length."""
+    """Encode an entry as msgpack, preceded by its length."""
     data = _encode(entry)
     return _LENGTH.pack(len(data)) + data
 
 
 def read(data: bytes) -> Iterator[Entry]:
-    """The entries of a recording. One that was cut off ends with its last complete block.
+    """Yield the entries of a recording file, starting with its header.
 
-    Raises InputError: "not-a-recording", "recording-version" or "recording-empty" at the first
-    entry, "recording-damaged" at the damaged one.
+    A truncated file yields the entries of its complete blocks and raises no error.
+
+    Raises:
+        InputError: "not-a-recording", "recording-version" or "recording-empty" before the first
+            entry, or "recording-damaged" when iteration reaches the damage.
     """
     _check_magic(data)
     entries = (entry for block in _blocks(data) for entry in _entries(block))
@@ -85,7 +101,7 @@ def _check_magic(data: bytes) -> None:
 
 
 def _blocks(data: bytes) -> Iterator[bytes]:
-    """The decompressed bytes of each complete block."""
+    """Verify the checksums of each complete block, and yield its decompressed body."""
     stream = zlib.decompressobj()
     offset = len(MAGIC)
     number = 1
@@ -93,7 +109,7 @@ def _blocks(data: bytes) -> Iterator[bytes]:
         header = data[offset : offset + _BLOCK.size]
         (check,) = _CHECK.unpack_from(data, offset + _BLOCK.size)
         if zlib.crc32(header) != check:
-            raise _damaged(number, offset, "its head does not match its checksum")
+            raise _damaged(number, offset, "its header does not match its checksum")
         length, crc = _BLOCK.unpack(header)
         body = data[offset + _HEADER_BYTES : offset + _HEADER_BYTES + length]
         if len(body) < length:

@@ -1,6 +1,7 @@
-"""The names under which recordings and traces store events and effects.
+"""The stable names under which recordings and traces store events and effects.
 
-They stay when a class is renamed, so that old recordings replay and traces keep their hash.
+A tag does not change when its class is renamed, so that old recordings still replay and traces keep
+their hashes.
 """
 
 from __future__ import annotations
@@ -75,3 +76,4 @@ TAGS: dict[type, str] = {
     core.BlobUnwanted: "BlobUnwanted",
     core.BlobFailed: "BlobFailed",
 }
+"""The stored name of each event, effect and signal class."""

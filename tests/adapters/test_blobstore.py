@@ -1,4 +1,4 @@
-"""A stored blob is complete and verified; the folder stays within its limit."""
+"""Checks that stored blobs are complete and verified, and that the store stays within its limit."""
 
 from __future__ import annotations
 
@@ -17,8 +17,13 @@ from protocols.errors import MeshError
 from protocols.types import Cid
 
 HELLO = b"hello world"
+"""The content of the blob that most tests store."""
+
 NAME = cid_of(HELLO)
+"""The content id of `HELLO`."""
+
 OTHER = cid_of(b"other")
+"""The content id of a different blob."""
 
 
 @pytest.fixture
@@ -73,7 +78,7 @@ def test_pieces_in_any_order_make_the_whole(tmp_path: Path, data: st.DataObject)
 
 def test_overlapping_pieces_fill_only_gaps(store: BlobStore) -> None:
     assert store.write(NAME, 2, HELLO[2:5], 11) == "partial"
-    assert store.write(NAME, 0, b"heXXX wo", 11) == "partial"  # XXX falls on bytes already here
+    assert store.write(NAME, 0, b"heXXX wo", 11) == "partial"  # the wrong bytes are ignored
     assert store.write(NAME, 4, HELLO[4:], 11) == "stored"
     assert store.get(NAME) == HELLO
 
@@ -93,7 +98,7 @@ def test_bytes_that_do_not_hash_to_the_name_are_dropped(store: BlobStore) -> Non
         (-1, b"h", 11, "bad-piece"),
         (11, b"h", 11, "bad-piece"),
         (5, b"h" * 7, 11, "bad-piece"),
-        (0, b"h", 12, "bad-piece"),  # another size than before
+        (0, b"h", 12, "bad-piece"),  # the size differs from the first piece's
         (0, b"", 11, "bad-piece"),
     ],
 )
@@ -134,7 +139,7 @@ def test_released_blobs_make_room_the_least_recently_used_first(store: BlobStore
     first, second, third = (store.put(bytes([n]) * 300) for n in range(3))
     for cid in (first, second):
         store.release(cid)
-    assert store.has(first)  # used: second is now the older
+    assert store.has(first)  # counts as a use, so `second` is evicted first
     store.put(b"x" * 400)
     assert not store.has(second)
     assert store.has(first) and store.has(third)
@@ -174,7 +179,8 @@ def test_unfinished_blobs_count_and_are_bounded(tmp_path: Path) -> None:
 
 
 def test_a_restart_resumes_unfinished_blobs(store: BlobStore) -> None:
-    pinned, released = store.put(b"kept"), store.put(b"released")
+    pinned = store.put(b"kept")
+    released = store.put(b"released")
     store.release(released)
     assert store.write(NAME, 0, b"hel", 11) == store.write(NAME, 6, b"wor", 11) == "partial"
     (store.folder / "notes.txt").write_text("not a blob")

@@ -1,4 +1,4 @@
-"""Requests of clients: answered or refused with a code, bounded in number and in time."""
+"""Checks that client requests are answered or refused with a code, within their limits."""
 
 from __future__ import annotations
 
@@ -31,15 +31,25 @@ from protocols.errors import MeshError
 from protocols.frame import FRAME_BYTES_MAX, FrameDecoder, encode_frame
 from protocols.types import Cid, JobId, NodeId
 
-ME, OTHER = NodeId("me"), NodeId("other")
-DATA = bytes(range(256)) * 1_200  # three chunks, the last a short one
+ME = NodeId("me")
+"""The peer id of the client that makes most requests."""
+
+OTHER = NodeId("other")
+"""The peer id of a second client."""
+
+DATA = bytes(range(256)) * 1_200
+"""A blob of three chunks, the last of which is short."""
+
 NAME = cid_of(DATA)
+"""The content id of `DATA`."""
+
 RUNNING = State(JobId("j"), "", "running", "", "", 1, 0, ME)
+"""The job state with which the fake backend answers every job request."""
 
 
 @dataclass
 class FakeService:
-    """A fake of the daemon's side with one job and a few blobs; it fails on demand."""
+    """A fake `ClientBackend` with one job and a few blobs, which can be made to block or fail."""
 
     blobs: dict[Cid, bytes] = field(default_factory=lambda: {NAME: DATA})
     failure: Exception | None = None
@@ -69,7 +79,7 @@ class FakeService:
 
 
 class Pipe:
-    """A trio stream as a `ByteStream`."""
+    """An adapter that presents an in-memory trio stream as a `ByteStream`."""
 
     def __init__(self, stream: trio.StapledStream[Any, Any]) -> None:
         self.stream = stream
@@ -89,7 +99,7 @@ class Pipe:
 
 @dataclass
 class Caller:
-    """A client's end of one stream."""
+    """The client's end of a request stream."""
 
     protocol: str
     stream: trio.StapledStream[Any, Any]
@@ -101,9 +111,10 @@ class Caller:
             await self.stream.send_all(encode_frame(codec.encode(message)))
 
     async def answer(self) -> list[Any]:
-        """All messages of the daemon until it ends its side."""
+        """Return all messages that the daemon sends until it closes its side of the stream."""
         codec: Any = JOB_STREAM if self.protocol == JOB_PROTOCOL else BLOB_STREAM
-        decoder, frames = FrameDecoder(), []
+        decoder = FrameDecoder()
+        frames = []
         while data := await self.stream.receive_some(70_000):
             frames += decoder.feed(data)
         decoder.close()
@@ -137,7 +148,7 @@ def chunks(data: bytes, cid: Cid | None = None) -> list[Chunk]:
 async def answers_to(
     service: FakeService, protocol: str, *messages: Any, raw: bytes = b""
 ) -> list[Any]:
-    """The answers to one request of a client that then ends its side."""
+    """Send one request, half-close the stream, and return the messages of the response."""
     async with trio.open_nursery() as nursery:
         caller = call(nursery, ClientRequests(service), protocol)
         await caller.send(*messages)
@@ -160,7 +171,14 @@ async def test_every_request_is_answered_on_its_stream() -> None:
         assert fake.blobs[cid_of(data)] == data
 
 
-FIRST, SECOND, THIRD = chunks(DATA)
+FIRST = chunks(DATA)[0]
+"""The first chunk of `DATA`."""
+
+SECOND = chunks(DATA)[1]
+"""The second chunk of `DATA`."""
+
+THIRD = chunks(DATA)[2]
+"""The short last chunk of `DATA`."""
 
 
 def framed(message: Any) -> bytes:
@@ -220,14 +238,16 @@ async def test_a_silent_client_gets_a_time_out(autojump_clock: trio.testing.Mock
 
 async def test_trickling_client_is_ended(autojump_clock: trio.testing.MockClock) -> None:
     async with trio.open_nursery() as nursery:
-        requests, frame = ClientRequests(FakeService()), framed(Status(JobId("j")))
+        requests = ClientRequests(FakeService())
+        frame = framed(Status(JobId("j")))
         bytewise = call(nursery, requests, JOB_PROTOCOL)
         for at in range(3):
             await bytewise.stream.send_all(frame[at : at + 1])
             await trio.sleep(4)
         assert [failure.code for failure in await bytewise.answer()] == ["time-out"]
         big = 200 * CHUNK_BYTES_MAX
-        chunkwise, began = call(nursery, requests, BLOB_PROTOCOL), trio.current_time()
+        chunkwise = call(nursery, requests, BLOB_PROTOCOL)
+        began = trio.current_time()
         for offset in range(0, big, CHUNK_BYTES_MAX):
             if chunkwise.ended.is_set():
                 break
@@ -250,7 +270,8 @@ async def test_a_client_that_reads_no_answer_is_dropped(
 
 
 async def test_requests_are_bounded_for_each_peer_and_in_all() -> None:
-    fake, limits = FakeService(hold=trio.Event()), RequestLimits(3, 2)
+    fake = FakeService(hold=trio.Event())
+    limits = RequestLimits(3, 2)
     async with trio.open_nursery() as nursery:
         requests = ClientRequests(fake, limits)
         accepted = [call(nursery, requests, JOB_PROTOCOL, peer) for peer in (ME, ME, OTHER)]

@@ -1,3 +1,5 @@
+"""Checks that the mission clock follows UTC or a shared epoch, and never runs backwards."""
+
 from __future__ import annotations
 
 import math
@@ -13,11 +15,12 @@ from protocols.errors import InputError
 from protocols.types import HOUR, SECOND
 
 UTC_2026 = parse_instant("2026-01-01T00:00:00Z")
+"""The time at which the fake UTC clock starts."""
 
 
 @dataclass
 class Oscillator:
-    """A computer's two clocks: the monotonic one, and UTC, which can be set."""
+    """A fake of a computer's two clocks: the monotonic clock, and UTC, which tests can step."""
 
     counted: int = 5 * HOUR
     utc: int = UTC_2026
@@ -73,7 +76,9 @@ def test_a_step_back_of_up_to_a_minute_is_waited_out_at_half_speed() -> None:
 @given(st.lists(st.tuples(st.integers(0, HOUR), st.integers(-HOUR, HOUR))))
 def test_it_is_never_behind_utc_and_never_goes_back(steps: list[tuple[int, int]]) -> None:
     oscillator = Oscillator()
-    mission, own, passed = clock(oscillator), clock(oscillator, UTC_2026), 0
+    mission = clock(oscillator)
+    own = clock(oscillator, UTC_2026)
+    passed = 0
     for run_ns, step_ns in steps:
         before, passed = mission.now(), passed + run_ns
         oscillator.run(run_ns)

@@ -1,3 +1,5 @@
+"""Checks node ids, key files, signatures and the parsing of addresses."""
+
 from __future__ import annotations
 
 import subprocess
@@ -17,7 +19,11 @@ from meshd.adapters.identity import Identity, SignatureCache, load_or_create, ve
 from protocols.errors import InputError, MeshError
 from protocols.types import NodeId
 
-ALICE, BOB = Identity.from_seed(b"a" * 32), Identity.from_seed(b"b" * 32)
+ALICE = Identity.from_seed(b"a" * 32)
+"""The identity that signs the messages in these tests."""
+
+BOB = Identity.from_seed(b"b" * 32)
+"""A second identity, which has signed nothing."""
 
 
 @given(st.binary(min_size=32, max_size=32))
@@ -52,7 +58,7 @@ def test_two_processes_that_start_at_once_get_one_key(
 ) -> None:
     path = tmp_path / "key.pem"
     winner = load_or_create(path)
-    # The loser looked before the winner's key was there.
+    # Simulate a process that checked for the file before the other process created it.
     monkeypatch.setattr(Path, "exists", lambda self: False)
     assert load_or_create(path).node_id == winner.node_id
 
@@ -116,7 +122,8 @@ def test_the_signature_cache_verifies_once(monkeypatch: pytest.MonkeyPatch) -> N
         return verify(node, message, signature)
 
     monkeypatch.setattr("meshd.adapters.identity.verify", counting_verify)
-    verifier, signature = SignatureCache(), ALICE.sign(b"message")
+    verifier = SignatureCache()
+    signature = ALICE.sign(b"message")
     assert all(verifier.verify(ALICE.node_id, b"message", signature) for _ in range(72))
     assert calls == [ALICE.node_id]
 

@@ -1,4 +1,4 @@
-"""Links between real libp2p hosts on loopback: their start, frames and end."""
+"""Checks how links between real libp2p hosts on loopback open, carry frames and close."""
 
 from __future__ import annotations
 
@@ -36,7 +36,8 @@ async def test_a_link_comes_up_at_both_ends() -> None:
     async with running_hosts(2) as (a, b):
         port: LinkPort = a.links
         port.open(b.node, b.addresses)
-        at_a, at_b = await a.event(LinkUp), await b.event(LinkUp)
+        at_a = await a.event(LinkUp)
+        at_b = await b.event(LinkUp)
         assert (at_a.node, at_a.dialled, at_a.address) == (b.node, True, b.addresses[0])
         assert (at_b.node, at_b.dialled) == (a.node, False)
         assert at_b.address.startswith("/ip4/127.0.0.1/tcp/")
@@ -216,7 +217,8 @@ trio.run(main)
 
 
 async def test_cancelling_closes_every_socket() -> None:
-    before_files, before_tasks = open_files(), tasks()
+    before_files = open_files()
+    before_tasks = tasks()
     async with running_hosts(4) as hosts:
         hub, *others = hosts
         for other in others:
@@ -266,7 +268,7 @@ async def test_links_do_not_use_up_a_hosts_inbound_slots() -> None:
 
 
 async def test_a_host_that_never_closes_is_abandoned(monkeypatch: pytest.MonkeyPatch) -> None:
-    """py-libp2p can wait for ever for a service that has ended; the daemon must still end."""
+    """py-libp2p can wait forever for a service that has ended, but the daemon must still exit."""
 
     managers = []
 

@@ -1,4 +1,4 @@
-"""Clients over libp2p: answered beside the links, and bounded in streams and connections."""
+"""Checks that a host serves clients alongside its links, and limits their use of resources."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ from tests import patience
 
 
 async def connect(host: Any, to: HostUnderTest) -> Any:
-    """A new connection, also if there are others."""
+    """Open a new connection to a host, even if one exists already."""
     address = Multiaddr(to.addresses[0].rpartition("/p2p/")[0])
     return await host.get_network().dial_addr(address, ID.from_base58(to.node))
 
@@ -55,7 +55,8 @@ async def answers_to(stream: Any, *messages: Any) -> list[Any]:
     for message in messages:
         await stream.write(encode_frame(codec.encode(message)))
     await stream.close_write()
-    decoder, frames = FrameDecoder(), []
+    decoder = FrameDecoder()
+    frames = []
     with suppress(StreamEOF):
         while data := await stream.read(65_536):
             frames += decoder.feed(data)
@@ -104,7 +105,8 @@ async def test_connections_of_a_peer_are_bounded() -> None:
 @pytest.mark.long
 async def test_a_thousand_unused_streams_do_no_harm() -> None:
     times = RequestLimits(frame_s=1.0, end_s=0.2)
-    requests, limits = ClientRequests(FakeService(), times), TransportLimits(negotiate_s=4.0)
+    requests = ClientRequests(FakeService(), times)
+    limits = TransportLimits(negotiate_s=4.0)
     async with running_hosts(2, requests=requests, limits=limits) as (a, b):
         await join(b, a)
         await trio.sleep(0.5)  # both ends have started the tasks of a link

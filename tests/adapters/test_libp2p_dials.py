@@ -1,4 +1,6 @@
-"""Dials that fail, each with its reason; and the host itself."""
+"""Checks that each kind of failed dial reports its own code, and that a host dials only
+on request.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A daemon starts sooner without the parts of py-libp2p that it never uses."""
+"""Checks that importing py-libp2p skips the dependencies that a daemon never uses."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ print(sorted(set(UNUSED) & set(sys.modules)))
 import requests
 print(requests.get.__module__)
 """
+"""A script that prints which unused packages were imported, then uses one of them."""
 
 
 def test_unused_parts_are_imported_at_their_first_use() -> None:

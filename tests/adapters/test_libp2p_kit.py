@@ -1,4 +1,4 @@
-"""Shared by the tests of links: real libp2p hosts on loopback, and the events that they post."""
+"""Helpers for the link tests, which run real libp2p hosts on loopback and collect their events."""
 
 from __future__ import annotations
 
@@ -26,6 +26,8 @@ from protocols.types import LinkId, NodeId
 from tests import patience
 
 ANYWHERE = ("/ip4/127.0.0.1/tcp/0",)
+"""A listening address on loopback, with a port that the operating system chooses."""
+
 E = TypeVar("E")
 
 
@@ -35,7 +37,7 @@ def identity(number: int) -> Identity:
 
 @dataclass
 class HostUnderTest:
-    """A host under test, and the events that it has posted."""
+    """A libp2p host under test, with the events that it has posted and their arrival times."""
 
     links: Libp2pLinks
     events: list[Event]
@@ -51,7 +53,7 @@ class HostUnderTest:
         return [event for event in self.events if isinstance(event, kind)]
 
     async def event(self, kind: type[E], index: int = 0) -> E:
-        """The n-th event of a kind, once it has come."""
+        """Wait for the event of a given type with the given zero-based index, and return it."""
         await until(lambda: len(self.of(kind)) > index)
         return self.of(kind)[index]
 
@@ -67,7 +69,7 @@ async def until(condition: Callable[[], object], within_s: float = 10.0) -> None
 
 @asynccontextmanager
 async def running_hosts(count: int, **options: Any) -> AsyncIterator[list[HostUnderTest]]:
-    """Hosts on loopback, running."""
+    """Run `count` hosts on loopback for the duration of the block."""
     hosts = [make_host(number + 1, **options) for number in range(count)]
     async with trio.open_nursery() as nursery:
         for host in hosts:
@@ -93,7 +95,7 @@ async def run(host: HostUnderTest, task_status: Any = trio.TASK_STATUS_IGNORED) 
 
 
 async def join(a: HostUnderTest, b: HostUnderTest) -> tuple[LinkId, LinkId]:
-    """A link from a to b: its id at both ends."""
+    """Open a link from `a` to `b`, and return the link's id at each end."""
     ups = len(a.of(LinkUp)), len(b.of(LinkUp))
     a.links.open(b.node, b.addresses)
     return (await a.event(LinkUp, ups[0])).link, (await b.event(LinkUp, ups[1])).link
@@ -105,7 +107,8 @@ def open_files() -> int:
 
 
 def tasks() -> int:
-    waiting, count = [trio.lowlevel.current_root_task()], 0
+    waiting = [trio.lowlevel.current_root_task()]
+    count = 0
     while waiting:
         task = waiting.pop()
         count += task is None or task.name != patience.__name__
@@ -116,7 +119,7 @@ def tasks() -> int:
 
 @asynccontextmanager
 async def raw_host(number: int, **options: Any) -> AsyncIterator[Any]:
-    """A libp2p host outside the mesh, which a daemon must not trust."""
+    """Run a plain libp2p host that is not a mesh node, to act as an untrusted peer."""
     host = (
         build_host(identity(number), BoundedTcp(100), connections_max=100, negotiate_s=5.0)
         if not options

@@ -1,4 +1,4 @@
-"""The outbox of a link sends frames by priority, complete, in writes of bounded length."""
+"""Checks that a link's outbox sends whole frames by priority, in writes of limited size."""
 
 from __future__ import annotations
 
@@ -10,11 +10,13 @@ from protocols.frame import FrameDecoder, encode_frame
 from protocols.priority import Priority
 
 FRAMES = st.lists(st.tuples(st.binary(min_size=1, max_size=30), st.sampled_from(Priority)))
+"""A Hypothesis strategy for lists of (frame, priority) pairs."""
 
 
 def drain(outbox: Outbox, count: int) -> list[bytes]:
-    """All frames, taken in writes of at most `count` bytes."""
-    decoder, frames = FrameDecoder(), []
+    """Empty the outbox in writes of at most `count` bytes, and return the decoded frames."""
+    decoder = FrameDecoder()
+    frames = []
     while outbox.frames:
         data, ended = outbox.take(count)
         assert 0 < len(data) <= count
@@ -37,7 +39,8 @@ def test_frames_leave_by_priority_and_in_order_within_one(
 
 
 def test_an_urgent_frame_waits_only_for_the_frame_being_written() -> None:
-    outbox, bulk = Outbox(100, 1 << 20), [bytes([i]) * 49_000 for i in range(8)]
+    outbox = Outbox(100, 1 << 20)
+    bulk = [bytes([i]) * 49_000 for i in range(8)]
     for frame in bulk:
         outbox.put(frame, Priority.BULK)
     _, ended = outbox.take(65_507)

@@ -1,4 +1,4 @@
-"""A connection's Noise messages, over a real pair of sockets and a real handshake."""
+"""Checks the fast path for Noise messages, using a real socket pair and a real handshake."""
 
 from __future__ import annotations
 
@@ -14,10 +14,11 @@ from meshd.adapters.libp2p.secure_socket import FRAME_BYTES_MAX, PLAIN_BYTES_MAX
 from meshd.adapters.libp2p.secure_socket import NoiseConnection as Secured
 
 SIZES = (12, 1, PLAIN_BYTES_MAX, PLAIN_BYTES_MAX + 1, 12, 200_000)
+"""The sizes of the test writes, which include both sides of the Noise message limit."""
 
 
 def noise_pair() -> tuple[Any, Any]:
-    """Both ends of a session."""
+    """Perform a Noise handshake in memory, and return the initiator and the responder."""
     ends = [NoiseConnection.from_name(b"Noise_NN_25519_ChaChaPoly_SHA256") for _ in range(2)]
     ends[0].set_as_initiator()
     ends[1].set_as_responder()
@@ -43,7 +44,7 @@ def pair() -> tuple[Secured, Secured]:
 async def test_bytes_arrive_in_order_however_they_are_cut(
     pair: tuple[Secured, Secured],
 ) -> None:
-    """They follow the bytes that the handshake had read: its last message may hold yamux data."""
+    """Bytes buffered during the handshake come first, since they may include yamux data."""
     writer, reader = pair
     writes = [bytes([number]) * size for number, size in enumerate(SIZES)]
     received = b""
@@ -72,7 +73,7 @@ async def test_an_incomplete_message_is_not_read(
 async def test_the_rest_of_a_cancelled_write_is_sent_by_the_next(
     pair: tuple[Secured, Secured],
 ) -> None:
-    """Each message can be read only behind the one before it."""
+    """A Noise message can only be decrypted after all earlier messages."""
     writer, reader = pair
     large = bytes(8 << 20)  # more than a socket takes
     with trio.move_on_after(0.05) as waited:
@@ -90,7 +91,7 @@ async def test_the_rest_of_a_cancelled_write_is_sent_by_the_next(
 async def test_an_incomplete_frame_ends_the_connection(
     pair: tuple[Secured, Secured],
 ) -> None:
-    """The library closes it on TooSlowError alone; other errors only end a stream for it."""
+    """The library closes a connection only on TooSlowError; other errors just end a stream."""
     writer, reader = pair
     with pytest.raises(trio.TooSlowError, match="at most"):
         await reader.read_body(FRAME_BYTES_MAX + 1)

@@ -1,4 +1,4 @@
-"""Connections of unknown peers to a host on loopback: bounded, and no harm to its links."""
+"""Checks that connections from unknown peers are limited and cannot disturb a host's links."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ async def test_a_daemon_keeps_serving_despite_malformed_connections() -> None:
                     await wait_for_close(scanner)
         async with await trio.open_tcp_stream("127.0.0.1", port) as silent:
             with patience.fail_after(5):
-                await wait_for_close(silent)  # its 0.6 s to shake hands are over
+                await wait_for_close(silent)  # closed by the 0.6 s handshake timeout
         await join(b, a)
         await until(lambda: a.links._transport.inbound == 1)
     await until(lambda: open_files() == before)

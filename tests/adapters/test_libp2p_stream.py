@@ -1,4 +1,4 @@
-"""A link's stream without libp2p, on a simulated clock."""
+"""Checks `LinkStream` against a fake byte stream on a simulated clock, without libp2p."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from protocols.frame import FRAME_BYTES_MAX, FrameDecoder, encode_frame
 
 
 class FakeStream:
-    """A stream whose peer is the test: it feeds bytes, takes writes, stalls or dies."""
+    """A byte stream whose peer the test controls: it can send data, stall or disappear."""
 
     def __init__(self) -> None:
         self.writes: list[bytes] = []
@@ -23,7 +23,9 @@ class FakeStream:
         self._send, self._receive = trio.open_memory_channel[bytes | None](1000)
 
     def feed(self, data: bytes | None) -> None:
-        """Bytes; b"" for an end; None for a lost peer."""
+        """Supply the result of a future read: data, b"" for a clean close, or None for a
+        lost peer.
+        """
         self._send.send_nowait(data)
 
     @property
@@ -49,7 +51,7 @@ class FakeStream:
 
 
 class StreamHarness:
-    """One link, its fake peer, and the times at which frames were delivered."""
+    """A link under test, with its fake peer and a timestamped list of the delivered frames."""
 
     def __init__(
         self,
@@ -69,7 +71,7 @@ class StreamHarness:
         return [frame for _, frame in self.delivered]
 
     async def ending(self) -> str:
-        """Run the link to its end; return its code."""
+        """Run the link until it closes, and return the reason code."""
         await self.link.run()
         assert self.link.code is not None
         return self.link.code
@@ -269,7 +271,8 @@ async def test_one_frame_larger_than_the_delay_queue_passes() -> None:
 
 
 async def test_a_real_clock_releases_never_early() -> None:
-    queue, late = LightDelayQueue(1000, 1_000_000), []
+    queue = LightDelayQueue(1000, 1_000_000)
+    late = []
     due = [trio.current_time() + i * 0.00137 for i in range(100)]
     for at in due:
         queue.put(b"x", at)

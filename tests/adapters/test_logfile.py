@@ -1,4 +1,4 @@
-"""The log of a daemon: a line for each event, and a limit on its size."""
+"""Checks that a daemon's log has one line per event and is rotated at its size limit."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from pathlib import Path
 from meshd.adapters.log_file import LogFile
 
 ROW = {"at": "T", "event": "link-down", "node": "b", "code": None, "message": "it hung up"}
+"""A sample log event, with one value of None and one that needs quoting."""
 
 
 def test_a_row_is_a_line_of_text_or_of_json(tmp_path: Path) -> None:

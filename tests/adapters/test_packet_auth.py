@@ -1,4 +1,4 @@
-"""Two nodes share a key that no other node can derive, and no key is sent."""
+"""Checks that two nodes derive a MAC key that no third node shares, without exchanging messages."""
 
 from __future__ import annotations
 
@@ -25,7 +25,8 @@ seeds = st.binary(min_size=32, max_size=32)
 def test_both_ends_compute_the_code_that_libsodium_does(
     seed: bytes, other_seed: bytes, message: bytes
 ) -> None:
-    a, b = Identity.from_seed(seed), Identity.from_seed(other_seed)
+    a = Identity.from_seed(seed)
+    b = Identity.from_seed(other_seed)
     code = PairwiseMac(a).authenticate(b.node_id, message)
     assert code == PairwiseMac(b).authenticate(a.node_id, message)
     _, secret = sodium.crypto_sign_seed_keypair(seed)

@@ -1,4 +1,6 @@
-"""A recording on disk: bounded, private, and harmless to its daemon."""
+"""Checks that a recording file is private and limited in size, and that its failures are
+contained.
+"""
 
 from __future__ import annotations
 
@@ -19,6 +21,7 @@ from protocols.types import SECOND, LinkId, NodeId
 from tests import patience
 
 HEADER = RecordingHeader("1.2", "3.11", NodeConfig(NodeId("me"), "me"), "seed", SECOND, 0, 1.0)
+"""The header of every recording in these tests."""
 
 
 @pytest.fixture
@@ -33,7 +36,7 @@ def record_event(recorder: Recorder, size: int) -> None:
 
 
 def ending(path: Path) -> tuple[int, object]:
-    """Events in a recording, and its last entry."""
+    """Return the number of events in a recording file, and its last entry."""
     entries = list(read(path.read_bytes()))
     return sum(isinstance(entry, RecordedEvent) for entry in entries), entries[-1]
 

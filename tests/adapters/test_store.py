@@ -1,4 +1,4 @@
-"""Acknowledged rows survive any kill, and a failed commit is reported to its caller."""
+"""Checks that acknowledged rows survive a kill, and that failed commits are reported."""
 
 from __future__ import annotations
 
@@ -101,7 +101,8 @@ async def test_after_a_failure_the_store_refuses_all_work(path: Path) -> None:
 
 
 async def test_a_full_disk_takes_no_row_of_a_commit_and_all_once_there_is_room(path: Path) -> None:
-    store, rows = Store(path), [("a", b"1"), ("large", bytes(100_000))]
+    store = Store(path)
+    rows = [("a", b"1"), ("large", bytes(100_000))]
     store.open()
     store._connection.execute("PRAGMA max_page_count = 8")  # a full disk, as SQLite reports it
     with pytest.raises(StoreBlocked, match="is full"):
@@ -176,6 +177,7 @@ async def main():
 
 trio.run(main)
 """
+"""A script that commits rows from four tasks, and prints each key once its commit returns."""
 
 
 def test_every_acknowledged_row_survives_kill_9(path: Path) -> None:

@@ -1,9 +1,9 @@
-"""The files on a disk after a crash at any point of a record of operations.
+"""Reconstructs the files on a disk after a crash at any point in a log of disk operations.
 
-A **kill** leaves all operations before it. A **power loss** leaves synced data; every other write
-is there or not, a long one perhaps in part (512 bytes are written whole). Names are created,
-changed and removed independently: an entry is safe once its folder was synced or, on journalling
-file systems, once the file itself was synced after its creation.
+After a **kill**, every earlier operation is visible. After a **power loss**, synced data survives,
+and each unsynced write is kept, lost, or torn at a 512-byte sector boundary. Creations, renames and
+deletions survive independently of each other. A directory entry is durable once its folder has been
+synced or, as on journalling file systems, once a newly created file has itself been synced.
 """
 
 from __future__ import annotations
@@ -15,17 +15,21 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 ACKNOWLEDGED = "acknowledged"
-"""A file of this name in the recorded folder: each write to it is a promise to a caller."""
+"""The name of the file to which the workload appends a line for each acknowledged write."""
 
 _HEADER = struct.Struct("<cHHQI")
+"""Layout of the header of a log entry, which matches `struct Header` in recorder.c."""
+
 _SECTOR = 512
+"""Number of bytes that the modelled disk writes atomically."""
 
 
 @dataclass(frozen=True, slots=True)
 class DiskOperation:
-    """One entry of the record; `what` is one of c w t s r d m, as in recorder.c."""
+    """One file system operation in the log that recorder.c writes."""
 
     what: str
+    """The operation: c create, w write, t truncate, s sync, r rename, d delete or m mkdir."""
     path: str
     other: str
     offset: int
@@ -33,7 +37,7 @@ class DiskOperation:
 
 
 def read_log(path: Path) -> list[DiskOperation]:
-    """The record, in the order of the operations."""
+    """Parse a log from recorder.c, and return its operations in order."""
     return list(_entries(path.read_bytes()))
 
 
@@ -50,7 +54,7 @@ def _entries(log: bytes) -> Iterator[DiskOperation]:
 
 
 def promises(operations: list[DiskOperation]) -> list[str]:
-    """What was acknowledged within these entries."""
+    """Return the acknowledgement lines that the workload wrote during these operations."""
     writes = (
         operation.data.decode()
         for operation in operations
@@ -66,15 +70,17 @@ class _File:
 
 
 class Disk:
-    """The files of one folder while the entries of a record are applied to them, one by one."""
+    """A model of one folder's durable and unsynced state, to which logged operations are
+    applied.
+    """
 
     def __init__(self) -> None:
         self.folders: list[str] = []
         self._seen: dict[str, _File] = {}
-        """The names as a running process sees them."""
+        """The files by name, as a running process sees them."""
         self._safe: dict[str, _File] = {}
         self._names: list[tuple[DiskOperation, _File]] = []
-        """Changes of names that a power loss may still undo."""
+        """The changes to directory entries that a power loss could still undo."""
 
     def do(self, operation: DiskOperation) -> None:
         match operation.what:
@@ -110,11 +116,15 @@ class Disk:
         self._names = pending
 
     def killed(self) -> dict[str, bytes]:
-        """The files after the process alone has died."""
+        """Return the content of each file if the process were killed now, with the machine still
+        up.
+        """
         return {path: _content(file, file.unsafe) for path, file in self._seen.items()}
 
     def unpowered(self, rng: random.Random) -> dict[str, bytes]:
-        """The files after the power failed."""
+        """Return the content of each file after a power loss now, with random unsynced changes
+        lost.
+        """
         names = dict(self._safe)
         for operation, target in self._names:
             if rng.random() < 0.5:
@@ -166,7 +176,7 @@ def _inside(folder: str, operation: DiskOperation) -> bool:
 
 
 def lay_out(files: dict[str, bytes], folders: list[str], root: Path) -> None:
-    """Write an image into a folder that is not there yet."""
+    """Write a crash image's files and folders into the new directory `root`."""
     root.mkdir(mode=0o700)
     for folder in folders:
         (root / folder).mkdir(mode=0o700, parents=True, exist_ok=True)

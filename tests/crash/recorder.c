@@ -1,8 +1,9 @@
-/* What a process does to the files of one folder, in order, written down as it happens.
+/* Logs, in order, every change that a process makes to the files in one folder.
  *
- * Preloaded (LD_PRELOAD) into a process under test. CRASH_ROOT names the folder, CRASH_LOG the
- * record. Each entry is a header and its bytes: see `Header` here and `read_log` in disk.py.
- * Memory-mapped files are not seen: SQLite's -shm is one, and is made anew after any crash.
+ * Load this library into the process under test with LD_PRELOAD. CRASH_ROOT names the folder and
+ * CRASH_LOG the log file. Each entry is a `Header` followed by its paths and data; `read_log` in
+ * disk.py parses it. Writes to memory-mapped files are not logged. SQLite's -shm file is mapped,
+ * but SQLite rebuilds it after any crash.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -70,7 +71,7 @@ static void note(char op, const char *path, const char *other, uint64_t offset, 
                             {(void *)other, header.other},
                             {(void *)data, header.length}};
     ssize_t size = sizeof header + header.path + header.other + header.length;
-    if (writev(log_fd, parts, 4) != size) abort(); /* a record with a hole proves nothing */
+    if (writev(log_fd, parts, 4) != size) abort(); /* an incomplete log would prove nothing */
 }
 
 static int open_noted(int folder, const char *path, int flags, mode_t mode) {

@@ -1,7 +1,7 @@
-"""Acknowledged data survives a crash at any instant, and no file is left incomplete.
+"""Checks that acknowledged data survives a crash at any moment, and that no file is left torn.
 
-Every prefix of the disk operations of the stores is a crash point. Each gives two images: one of a
-killed process, and one of a power loss, which a kill cannot show.
+Every prefix of the stores' disk operations is a crash point. Each point gives two disk images: one
+after a killed process, and one after a power loss, which reveals bugs that a kill cannot.
 """
 
 from __future__ import annotations
@@ -38,7 +38,10 @@ from protocols.types import Cid
 from tests import patience
 
 HERE = Path(__file__).parent
+"""The folder that contains the workload script and the source of the recorder library."""
+
 IMAGES_MIN = 500
+"""Minimum number of crash images that the workload must produce for the test to be meaningful."""
 
 
 @pytest.fixture(scope="session")
@@ -52,7 +55,8 @@ def recorder(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def record(recorder: Path, folder: Path, synchronous: str) -> list[DiskOperation]:
-    home, log = folder / "home", folder / "log"
+    home = folder / "home"
+    log = folder / "log"
     home.mkdir(mode=0o700)
     variables = {"LD_PRELOAD": str(recorder), "CRASH_ROOT": str(home), "CRASH_LOG": str(log)}
     command = [sys.executable, str(HERE / "workload.py"), str(home), synchronous]
@@ -63,7 +67,8 @@ def record(recorder: Path, folder: Path, synchronous: str) -> list[DiskOperation
 def images(
     operations: list[DiskOperation], seed: int
 ) -> Iterator[tuple[str, int, Disk, dict[str, bytes]]]:
-    disk, rng = Disk(), random.Random(seed)
+    disk = Disk()
+    rng = random.Random(seed)
     for cut, operation in enumerate(operations, start=1):
         disk.do(operation)
         yield "kill", cut, disk, disk.killed()
@@ -71,7 +76,7 @@ def images(
 
 
 def faults_of(home: Path, acknowledged: list[str]) -> list[str]:
-    """Promises that an image does not keep, and data in it that is wrong."""
+    """Return descriptions of all acknowledged data that is lost or corrupt in a crash image."""
     try:
         rows = dict(Store(home / "store.db").load())
     except MeshError as error:
@@ -102,7 +107,9 @@ def faults_of(home: Path, acknowledged: list[str]) -> list[str]:
 
 
 def is_whole(file: Path, acknowledged: list[str]) -> bool:
-    """Whether a file has the version that was acknowledged last, or a later one."""
+    """Return whether an atomically written file holds its last acknowledged version or a
+    later one.
+    """
     newest = max(
         (int(line.split()[1]) for line in acknowledged if line.startswith("file")), default=-1
     )
@@ -113,7 +120,7 @@ def is_whole(file: Path, acknowledged: list[str]) -> bool:
 
 @pytest.fixture
 def memory(tmp_path: Path) -> Iterator[Path]:
-    """A folder for images: in memory if possible, since a real disk takes minutes."""
+    """Provide a folder for crash images, in memory if possible, since a real disk takes minutes."""
     if not os.access("/dev/shm", os.W_OK):
         yield tmp_path
         return
@@ -124,7 +131,9 @@ def memory(tmp_path: Path) -> Iterator[Path]:
 def survey(
     operations: list[DiskOperation], folder: Path, every: int = 1
 ) -> tuple[Counter[str], list[str]]:
-    """The number of images by kind, and the faults in them."""
+    """Check every `every`-th crash point, and return the image count by kind and the
+    faults found.
+    """
     counts: Counter[str] = Counter()
     faults = []
     for kind, cut, disk, files in images(operations, seed=1):
@@ -152,7 +161,7 @@ def test_no_crash_point_loses_acknowledged_data(
     assert counts.total() >= IMAGES_MIN, counts
     assert (
         len(promises(operations)) == 6 + WRITERS * COMMITS + 24 + 8 + VERSIONS
-    )  # the workload ran to its end
+    )  # the workload ran to completion
     assert {operation.what for operation in operations} == set("cwtsrdm"), (
         "a kind of write was not seen"
     )
@@ -162,7 +171,7 @@ def test_no_crash_point_loses_acknowledged_data(
 def test_the_survey_detects_the_losses_of_a_looser_setting(
     recorder: Path, tmp_path: Path, memory: Path
 ) -> None:
-    """A third of the points show it."""
+    """Checking a third of the crash points is enough to expose synchronous=NORMAL."""
     _, faults = survey(record(recorder, tmp_path, "NORMAL"), memory, every=3)
     assert [line for line in faults if line.startswith("kill")] == []  # a kill shows nothing
     assert [line for line in faults if "is lost" in line]

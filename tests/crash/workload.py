@@ -1,7 +1,7 @@
-"""A daemon's disk under load: rows from concurrent writers, blobs put, replaced and dropped.
+"""A disk workload like a daemon's: concurrent row commits, blob writes and atomic file updates.
 
-Run as `python workload.py HOME SYNCHRONOUS` under the recorder. Each promise is written to the file
-of promises after the store has made it, and not before.
+Run it as `python workload.py HOME SYNCHRONOUS` with the recorder library preloaded. A line is
+appended to the file `acknowledged` after each write has been confirmed as durable, never before.
 """
 
 from __future__ import annotations
@@ -19,22 +19,28 @@ from meshd.adapters.store import Store
 from protocols.types import Cid
 
 WRITERS = 3
+"""Number of tasks that commit rows concurrently."""
+
 COMMITS = 24
+"""Number of commits that each writer makes."""
+
 ROWS_KEPT = 15
-"""Rows that a writer keeps: a commit deletes the row before them."""
+"""Number of recent rows that each writer keeps. Each later commit deletes the oldest row."""
 VERSIONS = 12
+"""Number of times that the atomically written file is replaced."""
+
 BLOBS_BYTES_MAX = 300_000
-"""Less than all blobs: dropped ones must make room."""
+"""Capacity of the blob store, which is too small for all blobs so that eviction occurs."""
 
 
 def value_of(writer: int, n: int) -> bytes:
-    """The value of a row: sometimes more than a page."""
+    """Return the value of a writer's n-th row. Some values are larger than a database page."""
     size = 30_000 if n % 10 == 7 else 700 + 13 * n
     return random.Random(writer * 1000 + n).randbytes(size)
 
 
 def version_of(n: int) -> bytes:
-    """The n-th content of a file that is replaced as a whole."""
+    """Return the n-th version of the content of the atomically written file."""
     return b"%d\n" % n * (400 + 100 * n)
 
 
@@ -95,7 +101,7 @@ async def main(home: Path, synchronous: str) -> None:
     store.load()
     assert store._connection is not None
     store._connection.execute(f"PRAGMA synchronous = {synchronous}")
-    store._connection.execute("PRAGMA wal_autocheckpoint = 40")  # folded into the file often
+    store._connection.execute("PRAGMA wal_autocheckpoint = 40")  # checkpoint often
     blobs = BlobStore(home / "blobs", bytes_max=BLOBS_BYTES_MAX)
     async with trio.open_nursery() as nursery:
         for writer in range(WRITERS):

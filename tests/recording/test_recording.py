@@ -1,4 +1,4 @@
-"""A recording restores its entries exactly; data that is no recording is refused with a code."""
+"""Checks that a recording restores its entries exactly, and that invalid data is rejected."""
 
 from __future__ import annotations
 
@@ -52,15 +52,19 @@ from sim.engine.identity import modelled_signer, modelled_verifier
 from tests.protocols import test_messages
 
 HEADER = RecordingHeader("1.2", "3.11", NodeConfig(NodeId("me"), "me"), "seed", SECOND, 0, 1.0)
+"""The header of every recording in these tests."""
+
 TEXT = st.text(string.ascii_letters + "é→", min_size=1, max_size=40)
+"""A Hypothesis strategy for short strings that include non-ASCII characters."""
 
 
 @cache  # hypothesis checks each new strategy
 def values(kind: Any) -> st.SearchStrategy[Any]:
-    """Any value of a field of an event, small enough for the bounds of messages."""
+    """Return a Hypothesis strategy for a field type, with values that fit the message limits."""
     if isinstance(kind, NewType):
         return values(kind.__supertype__)
-    origin, args = typing.get_origin(kind), get_args(kind)
+    origin = typing.get_origin(kind)
+    args = get_args(kind)
     if origin is typing.Annotated:
         length_max = next((m.max_length for m in args[1:] if isinstance(m, msgspec.Meta)), None)
         return st.binary(max_size=length_max or 60) if args[0] is bytes else values(args[0])
@@ -98,8 +102,9 @@ def new_plan(minutes: int = 10) -> ContactPlan:
 
 
 def recording(*events: tuple[Event, int], reason: str | None = "stopped") -> bytes:
-    """The recording of events without effects, one block for each event."""
-    journal, packer = Journal(HEADER), BlockWriter()
+    """Return a recording of the given events, with no effects and one block per event."""
+    journal = Journal(HEADER)
+    packer = BlockWriter()
     data = MAGIC + packer.block(journal.take())
     for event, at in events:
         journal.begin(event, at)
@@ -117,6 +122,7 @@ EVENTS_OF_ONE_RUN = [
     (TimerFired(), 3),
     (TimerFired(), 4),
 ]
+"""A short sequence of (event, time) pairs to record."""
 
 
 def refusal(data: bytes) -> str:
@@ -174,7 +180,8 @@ def test_a_plan_is_restored_to_the_last_bit() -> None:
 
 
 def test_a_plan_is_recorded_once() -> None:
-    plan, later = new_plan(), new_plan(11)
+    plan = new_plan()
+    later = new_plan(11)
     data = recording((PlanLoaded(plan), 1), (PlanLoaded(later), 2), (PlanLoaded(plan), 3))
     assert [type(entry) for entry in read(data)] == [
         *(
@@ -214,7 +221,8 @@ def test_signatures_are_recorded_with_their_event_and_the_key_is_not() -> None:
 
 
 def test_effects_are_recorded_as_summaries() -> None:
-    first, second = SendFrame(LinkId(1), b"a"), SendFrame(LinkId(1), b"b")
+    first = SendFrame(LinkId(1), b"a")
+    second = SendFrame(LinkId(1), b"b")
     assert summary(first) != summary(second)
     assert summary(first) == summary(SendFrame(LinkId(1), b"a"))
     assert summary(Note("x", {"y": 1})) != summary(Note("x", {"y": 1.0}))

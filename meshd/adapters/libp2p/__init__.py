@@ -1,13 +1,17 @@
-"""Links over py-libp2p. Read `links.py` first; `docs/design/libp2p.md` lists what is switched off.
+"""The transport that carries the links between nodes over py-libp2p.
+
+Read `links.py` first. `docs/design/libp2p.md` lists the library's features that are disabled.
 
 | file                   | what it does                                                   |
 |------------------------|----------------------------------------------------------------|
-| `links.py`             | `LinkPort`: opens, accepts and closes links                    |
-| `stream.py`            | frames in and out of one stream; `outbox.py`, `light_delay.py` |
-| `host.py`              | builds a host that does nothing unasked                        |
-| `dial.py`              | dials, hangs up, and finds why a dial failed                   |
-| `secure_socket.py`     | the fast path below Noise and yamux                            |
+| `links.py`             | implements `LinkPort`: opens, accepts and closes links         |
+| `stream.py`            | sends and receives the frames of one link                      |
+| `outbox.py`            | queues outgoing frames by priority                             |
+| `light_delay.py`       | delays incoming frames to emulate distance                     |
+| `host.py`              | builds a libp2p host with its automatic behaviour disabled     |
+| `dial.py`              | opens and closes connections, and classifies dial failures     |
+| `secure_socket.py`     | replaces the library's socket and Noise I/O with a faster path |
 | `connection_limits.py` | closes idle and excess connections                             |
-| `client_requests.py`   | requests of clients that are no nodes                          |
-| `slim_import.py`       | imports the library without what no daemon uses                |
+| `client_requests.py`   | serves job and blob requests from clients that are not nodes   |
+| `slim_import.py`       | imports the library without its unused dependencies            |
 """

@@ -1,6 +1,8 @@
-"""Requests of clients over libp2p: one a stream, bounded in number and time, refused with a code.
+"""Serves the job and blob requests that clients send over libp2p, one request per stream.
 
-A client is no node: it has a key and perhaps a capability. Independent of libp2p, as `stream.py`.
+A client is not a node of the mesh: it has only a key, and possibly a capability token. Requests are
+limited in number and duration, and every refusal carries an error code. Like `stream.py`, this
+module does not import libp2p.
 """
 
 from __future__ import annotations
@@ -38,27 +40,36 @@ from protocols.frame import FrameDecoder, encode_frame
 from protocols.types import SECOND, Cid, NodeId
 
 REQUESTS_MAX = 64
+"""Maximum number of concurrent requests from all clients together."""
+
 REQUESTS_PER_PEER_MAX = 16
-"""Each holds one frame: 4 MiB a peer."""
+"""Maximum number of concurrent requests per client. Each buffers one frame, 4 MiB in total."""
 
 PUTS_MAX = 4
-"""Each blob being uploaded is a file that the store does not count yet."""
+"""Maximum number of concurrent uploads. Each is a file that the blob store does not count yet."""
 
 FRAME_NS = 10 * SECOND
+"""Timeout for receiving or sending one frame of a client's request."""
+
 REQUEST_NS = 600 * SECOND
+"""Timeout for a client's whole request, including any blob transfer."""
+
 END_NS = 2 * SECOND
+"""Time allowed for a client to close its side of the stream after the response."""
 
 
 @dataclass(frozen=True, slots=True)
 class ClientIdentity:
-    """The id of a client, authenticated by Noise, and its capability or ""."""
+    """The credentials with which a client makes a request."""
 
     peer: NodeId
+    """The client's peer id, which the Noise handshake has authenticated."""
     permit: str = ""
+    """The capability token that the client presented, or "" if it sent none."""
 
 
 class ClientBackend(Protocol):
-    """The part of a daemon that clients may use. Every refusal is a MeshError."""
+    """The daemon's operations that remote clients may call. Each refuses by raising `MeshError`."""
 
     async def job(self, request: JobRequest, caller: ClientIdentity) -> State | Outputs: ...
     def get(self, request: Get) -> Iterator[Chunk]: ...
@@ -69,21 +80,25 @@ class ClientBackend(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class RequestLimits:
-    """The bounds of one client and of all together. Times are seconds of trio's clock."""
+    """Limits on the concurrency and duration of client requests. Times are seconds on
+    trio's clock.
+    """
 
     requests_max: int = REQUESTS_MAX
     requests_per_peer_max: int = REQUESTS_PER_PEER_MAX
     puts_max: int = PUTS_MAX
     frame_s: float = FRAME_NS / SECOND
-    """For each frame received or sent."""
+    """Timeout for receiving or sending one frame."""
     request_s: float = REQUEST_NS / SECOND
-    """For the whole request."""
+    """Timeout for a whole request."""
     end_s: float = END_NS / SECOND
-    """A refused client may still be writing: so long its data is read and dropped."""
+    """Time for which input is discarded after the response, as a refused client may still write."""
 
 
 class ClientRequests:
-    """The streams of clients, each answered by a `ClientBackend`."""
+    """A server that reads one request from each client stream and passes it to a
+    `ClientBackend`.
+    """
 
     def __init__(self, service: ClientBackend, limits: RequestLimits | None = None) -> None:
         self._service = service
@@ -97,11 +112,11 @@ class ClientRequests:
 
     @property
     def protocols(self) -> tuple[str, ...]:
-        """The names of the stream protocols."""
+        """The libp2p protocol ids for which this server handles streams."""
         return tuple(self._answers)
 
     async def answer(self, protocol: str, peer: NodeId, stream: ByteStream) -> None:
-        """Answer the one request of a stream and end it. A failure ends only this stream."""
+        """Serve the single request on a stream, then close it. Errors affect only this stream."""
         codec, answer = self._answers[protocol]
         exchange = _Exchange(stream, codec, self._limits.frame_s)
         try:
@@ -114,6 +129,7 @@ class ClientRequests:
             return  # the client is gone
 
     async def _attempt(self, peer: NodeId, answer: Answer, exchange: _Exchange) -> Failure | None:
+        """Serve a request within the limits, and return the failure to send, or None on success."""
         limits = self._limits
         try:
             with self._counted(peer), trio.fail_after(limits.request_s):
@@ -140,6 +156,7 @@ class ClientRequests:
 
     @contextmanager
     def _counted(self, peer: NodeId) -> Iterator[None]:
+        """Count a request as running during the block, or raise "busy" if a limit is reached."""
         limits = self._limits
         if self._running[peer] >= limits.requests_per_peer_max:
             raise MeshError("busy", f"{limits.requests_per_peer_max} requests of yours are open")
@@ -182,7 +199,7 @@ class ClientRequests:
 
 
 class _Exchange:
-    """Framed messages in and out of one stream, each within its time."""
+    """A client stream that sends and receives framed messages, with a timeout for each message."""
 
     def __init__(self, stream: ByteStream, codec: Codec[Any], frame_s: float) -> None:
         self._stream = stream
@@ -192,7 +209,13 @@ class _Exchange:
         self._frames: deque[bytes] = deque()
 
     async def receive(self) -> Any:
-        """The next message. ProtocolError, StreamLost, TooSlowError."""
+        """Read and decode the next message.
+
+        Raises:
+            ProtocolError: The message is malformed, or the stream ended before it.
+            StreamLost: The connection was lost.
+            trio.TooSlowError: The message did not arrive in time.
+        """
         with trio.fail_after(self._frame_s):
             while not self._frames:
                 data = await self._stream.read(READ_BYTES_MAX)
@@ -203,7 +226,9 @@ class _Exchange:
         return self._codec.decode(self._frames.popleft())
 
     async def send(self, message: Any) -> None:
-        """Write a message. StreamLost, also when the client does not read it in time."""
+        """Send a message, raising `StreamLost` if the client is gone or does not read it
+        in time.
+        """
         try:
             with trio.fail_after(self._frame_s):
                 await self._stream.write(encode_frame(self._codec.encode(message)))
@@ -211,9 +236,9 @@ class _Exchange:
             raise StreamLost from error
 
     async def end(self) -> None:
-        """End our side, and read until the client has ended its own.
+        """Half-close the stream, and discard input until the client closes its side.
 
-        A reset before that could destroy the answer before the client has read it.
+        Resetting the stream earlier could destroy the response before the client has read it.
         """
         await self._stream.finish()
         while await self._stream.read(READ_BYTES_MAX):
@@ -224,7 +249,11 @@ Answer: TypeAlias = Callable[[_Exchange, ClientIdentity, Any], Awaitable[None]]
 
 
 async def _read_chunks(first: Chunk, exchange: _Exchange) -> AsyncGenerator[bytes, None]:
-    """The bytes of a blob that comes in chunks: in order, all but the last of full length."""
+    """Yield the data of an uploaded blob, chunk by chunk.
+
+    Raises:
+        ProtocolError: A chunk is out of order, or one other than the last is not of full length.
+    """
     chunk = first
     offset = 0
     while True:

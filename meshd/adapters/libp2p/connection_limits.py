@@ -1,6 +1,4 @@
-"""Which connections may stay: those with a link or a request, and a bounded number for each
-peer.
-"""
+"""Finds idle libp2p connections, and limits the number of connections per peer."""
 
 from __future__ import annotations
 
@@ -16,19 +14,24 @@ from meshd.adapters.libp2p.dial import Connection, hang_up
 
 
 def connections(host: IHost) -> list[Connection]:
-    """The connections that are up."""
+    """Return the host's connections that are still open."""
     network: Any = host.get_network()
     return [connection for connection in network.get_connections() if not connection.is_closed]
 
 
 class ConnectionUses:
-    """Counts the links and requests on each connection."""
+    """Reference counts of the links and client requests on each connection, to find idle ones."""
 
     def __init__(self) -> None:
         self._users: Counter[Connection] = Counter()
         self._used: set[Connection] = set()
-        """Connections whose last use ended since the last check: a client may ask again soon."""
+        """The connections on which a use has ended since the last check, and which may be
+        reused.
+        """
         self._idle_once: set[Connection] = set()
+        """The connections that were idle at the last check, and expire if still idle at
+        the next.
+        """
 
     def begin(self, connection: Connection) -> None:
         self._users[connection] += 1
@@ -46,10 +49,14 @@ class ConnectionUses:
             self.end(connection)
 
     def any(self, connection: Connection) -> bool:
+        """Return whether any link or request is currently using the connection."""
         return self._users[connection] > 0
 
     def unused(self, up: Sequence[Connection]) -> list[Connection]:
-        """Connections not used at this check, at the last one, or between them."""
+        """Return the connections in `up` that have been idle ever since the previous call.
+
+        Each call starts a new observation period, so call this at regular intervals.
+        """
         unused = [c for c in up if not self._users[c] and c not in self._used]
         idle_twice = [connection for connection in unused if connection in self._idle_once]
         self._users = +self._users
@@ -59,7 +66,7 @@ class ConnectionUses:
 
 
 class ConnectionLimiter(INotifee):
-    """Closes connections of a peer beyond its bound."""
+    """A libp2p network listener that closes a new connection if its peer already has too many."""
 
     def __init__(self, per_peer_max: int) -> None:
         self._max = per_peer_max

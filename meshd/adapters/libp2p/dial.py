@@ -1,4 +1,4 @@
-"""Opens and closes libp2p connections, and finds why a dial failed."""
+"""Opens and closes libp2p connections, and maps dial failures to meshd's error codes."""
 
 from __future__ import annotations
 
@@ -30,14 +30,16 @@ from meshd.adapters.libp2p.stream import WRITE_BYTES_MAX, StreamLost
 from protocols.errors import MeshError
 from protocols.types import NodeId
 
-# SwarmConn and Swarm: py-libp2p's interfaces lack what is used here (events, streams, dial_addr).
+# Really a SwarmConn. It and Swarm are typed as Any because py-libp2p's abstract interfaces lack
+# members that this package uses (events, streams, dial_addr).
 Connection = Any
 
 
 class Libp2pStream:
-    """A libp2p stream as a `ByteStream`.
+    """An adapter that presents a libp2p stream as a `ByteStream`.
 
-    It uses the yamux stream directly: `NetStream` of the library takes a lock at each call.
+    It uses the underlying yamux stream directly, because the library's `NetStream` takes a lock on
+    every call.
     """
 
     def __init__(self, stream: Any, connection: Connection) -> None:
@@ -46,11 +48,15 @@ class Libp2pStream:
         self._connection = connection
 
     async def read(self, count: int) -> bytes:
-        """Some bytes; b"" when the peer has ended the stream. StreamLost when the peer is gone."""
+        """Return up to `count` bytes, or b"" once the peer has closed the stream.
+
+        Raises:
+            StreamLost: The stream was reset or the connection was lost.
+        """
         try:
             data: bytes = await self._muxed.read(count)
         except MuxedStreamEOF as error:
-            # yamux reports EOF for a dead connection, too: only on a live one did the peer end it.
+            # yamux also reports EOF for a dead connection. It is a clean close only on a live one.
             if self._connection.muxed_conn.is_established:
                 return b""
             raise StreamLost from error
@@ -59,21 +65,25 @@ class Libp2pStream:
         return data
 
     async def write(self, data: bytes) -> None:
-        """StreamLost when the stream cannot be written, or has no window for 5 s."""
+        """Write all of `data` to the stream.
+
+        Raises:
+            StreamLost: The stream is broken, or its flow-control window stayed empty for 5 s.
+        """
         muxed = self._muxed
         fits = 0 < len(data) <= min(muxed.send_window, WRITE_BYTES_MAX)
         try:
             if not fits or muxed.send_closed or muxed.closed:
                 await muxed.write(data)
                 return
-            muxed.send_window -= len(data)  # without the stream's locks: one task writes here
+            muxed.send_window -= len(data)  # no lock is needed, since only one task writes
             head = struct.pack(YAMUX_HEADER_FORMAT, 0, TYPE_DATA, 0, muxed.stream_id, len(data))
             await muxed.conn._write_frame(head + data)
         except Exception as error:
             raise StreamLost from error
 
     async def finish(self) -> None:
-        """End our side of the stream; errors do not matter, as the peer is gone then."""
+        """Close our side of the stream, ignoring errors that mean that the peer is already gone."""
         try:
             await self._stream.close()
         except (IOException, ValueError):
@@ -81,9 +91,13 @@ class Libp2pStream:
 
 
 async def resolve(address: str, within_s: float) -> list[str]:
-    """The addresses that one stands for, IPv4 first. MeshError "bad-address", "unknown-host".
+    """Resolve a multiaddr with a DNS name to multiaddrs with IP addresses, IPv4 first.
 
-    By the machine's own resolver: py-libp2p's knows neither /etc/hosts nor search domains.
+    An address that already has an IP address is returned unchanged. The system's resolver is used,
+    because py-libp2p's ignores /etc/hosts and search domains.
+
+    Raises:
+        MeshError: "bad-address", or "unknown-host" if the lookup fails or exceeds `within_s`.
     """
     node, where = split_address(address)
     if where.startswith("/ip"):
@@ -102,10 +116,14 @@ async def resolve(address: str, within_s: float) -> list[str]:
 async def dial(
     host: IHost, node: NodeId, address: str, protocol: str, *, dial_s: float, negotiate_s: float
 ) -> tuple[Connection, INetStream]:
-    """A fresh connection to this node at this address, and a stream of `protocol` on it.
+    """Open a new connection to a node, and return it with a stream that speaks `protocol`.
 
-    MeshError: "bad-address", "id-mismatch", "dial-refused", "dial-unreachable", "dial-timeout",
-    "noise-failed", "protocol-unsupported", "dial-closed" (the far end hung up) or "dial-failed".
+    `dial_s` is the timeout for connecting, and `negotiate_s` the timeout for opening the stream.
+
+    Raises:
+        MeshError: "bad-address", "id-mismatch", "dial-refused", "dial-unreachable", "dial-timeout",
+            "noise-failed", "protocol-unsupported", "dial-closed" (the peer closed the connection)
+            or "dial-failed".
     """
     addressed_node, where = split_address(address)
     if addressed_node not in (None, node):
@@ -135,14 +153,15 @@ async def dial(
 
 
 async def hang_up(connection: Connection, *, within_s: float) -> None:
-    """Close a connection; if the peer does not read that within this time, drop the socket.
+    """Close a connection gracefully, or close its socket if that takes longer than `within_s`.
 
-    Shielded from cancellation: py-libp2p would count the connection as closed and leak the socket.
+    The close is shielded from cancellation, because py-libp2p would otherwise consider the
+    connection closed and leak its socket.
     """
 
     async def drop() -> None:
         await trio.sleep(within_s)
-        # Ends pending writes, so that `close` below returns and frees everything.
+        # This aborts pending writes, so that `close` below can return and free its resources.
         await connection.muxed_conn.secured_conn.close()
 
     with trio.CancelScope(shield=True):
@@ -153,7 +172,6 @@ async def hang_up(connection: Connection, *, within_s: float) -> None:
 
 
 _FAILURES: tuple[tuple[type[BaseException], str, str], ...] = (
-    # The first of these types in the chain of causes decides.
     (MeshError, "", ""),
     (PeerIDMismatchesPubkey, "id-mismatch", "another node answers there"),
     (ConnectionRefusedError, "dial-refused", "nothing listens there"),
@@ -162,10 +180,15 @@ _FAILURES: tuple[tuple[type[BaseException], str, str], ...] = (
     (HandshakeFailure, "noise-failed", "the Noise handshake failed"),
     (MuxerUpgradeFailure, "protocol-unsupported", "it does not speak yamux"),
 )
+"""The (exception type, error code, message) of each dial failure, in order of precedence.
+
+The first type that occurs anywhere among an exception's causes determines the result. A `MeshError`
+keeps its own code and message.
+"""
 
 
 def _failure(error: BaseException) -> tuple[str, str]:
-    """The code and the message of a failed dial."""
+    """Return the error code and message that describe the exception from a failed dial."""
     causes = list(_causes(error))
     for kind, code, reason in _FAILURES:
         for cause in causes:
@@ -179,7 +202,7 @@ def _failure(error: BaseException) -> tuple[str, str]:
             return "noise-failed", "it does not speak Noise"
         return "dial-closed", "it hung up, or does not speak libp2p"
     if MultiselectClientError in kinds and "not supported" in str(error):
-        # The library folds refused protocols into one error that only its text identifies.
+        # The library has no exception type for an unsupported protocol, so match on the text.
         return "protocol-unsupported", "it is a libp2p node, but does not speak meshd"
     if OpenConnectionError in kinds:
         return "dial-unreachable", _last_message(causes)
@@ -193,7 +216,7 @@ def _last_message(causes: list[BaseException]) -> str:
 
 
 def _causes(error: BaseException) -> Iterator[BaseException]:
-    """An exception and all its causes."""
+    """Yield an exception and, recursively, its causes, contexts and exception group members."""
     pending = [error]
     seen = {id(error)}
     while pending:

@@ -1,6 +1,6 @@
-"""Builds a py-libp2p host that does nothing unasked and leaks nothing.
+"""Builds a py-libp2p host with its automatic behaviour disabled and its resource leaks fixed.
 
-Each measure stands against a fault of py-libp2p 0.8.1 that was measured (`docs/design/libp2p.md`).
+Each workaround addresses a measured defect of py-libp2p 0.8.1. `docs/design/libp2p.md` lists them.
 """
 
 from __future__ import annotations
@@ -33,46 +33,58 @@ from meshd.adapters.identity import Identity
 from meshd.adapters.libp2p.secure_socket import BufferedSocket, EagerLock, NoiseConnection
 
 if TYPE_CHECKING:
-    # trio-typing comes with py-libp2p and hides trio's own types, this one among them.
+    # py-libp2p installs trio-typing, whose stubs hide trio's own `TaskStatus`.
     from trio_typing import TaskStatus
 
 CLOSING_S = 10.0
-"""How long closing a host may take before it is abandoned. Under load, one of some hundred hosts
-waits for ever for a service of its own that has ended.
+"""Timeout in seconds for shutting down a host, after which it is abandoned.
+
+Under load, about one host in several hundred waits forever for a service that has already ended.
 """
 
 STREAMS_PER_CONNECTION_MAX = 16
+"""Maximum number of streams on one connection. Further inbound streams are reset."""
+
 STREAMS_PER_PEER_MAX = 64
+"""Maximum number of streams on all connections of a peer. Further inbound streams are reset."""
 
 WINDOW_BYTES_MAX = 1 << 20
-"""The largest window of a stream."""
+"""Maximum yamux receive window of a stream, except on a high-latency link."""
 
 FAR_WINDOW_BYTES_MAX = 8 << 20
+"""Maximum yamux receive window of a link whose round-trip time is at least `FAR_RTT_S`.
+
+The growth beyond `WINDOW_BYTES_MAX` does not count towards the limits on unread data.
+"""
+
 FAR_RTT_S = 0.02
-"""The same for a link with at least such a round trip. What it gains adds to the bounds below."""
+"""Round-trip time in seconds from which a link may use the larger `FAR_WINDOW_BYTES_MAX`."""
 
 CREDIT_BYTES_MAX = 256 << 10
-"""The most that is read before new credit is sent. A write of the library without credit fails
-after 5 s."""
+"""Maximum number of bytes read from a stream before a yamux window update is sent.
+
+The update must not be delayed for long, because the peer's write fails after 5 s without one.
+"""
 
 UNREAD_PER_PEER_MAX = 4 << 20
-"""On all streams of a peer together. The connection that exceeds it is closed."""
+"""Maximum unread bytes on all streams of one peer. The connection that exceeds it is closed."""
 
 
 class BoundedTcp(TCP):
-    """TCP with a listener that forgets closed connections and refuses those above its bound.
+    """A TCP transport that limits inbound connections and frees the resources of closed ones.
 
-    The listener of the library keeps a task, 11 kB and an inbound slot for every connection it
-    ever accepted: by default a host accepts no more after 250. Its sockets also share their port
-    (SO_REUSEPORT), so a second daemon on the same port silently takes half of the connections.
+    The library's listener keeps a task, 11 kB and an inbound slot for every connection that it has
+    ever accepted, so a default host stops accepting after 250. It also sets SO_REUSEPORT, so a
+    second daemon on the same port would silently take half of the connections.
     """
 
     def __init__(self, inbound_max: int) -> None:
         super().__init__()
         self.inbound_max = inbound_max
         self.inbound = 0
+        """Number of inbound connections that are currently open."""
         self.failures: list[str] = []
-        """Why addresses could not be listened on, which the library does not report."""
+        """The error for each address that could not be bound, which the library does not report."""
 
     async def dial(self, maddr: Multiaddr) -> IRawConnection:
         raw = await super().dial(maddr)
@@ -86,7 +98,7 @@ class BoundedTcp(TCP):
 
 
 class _Buffers(dict[int, "_Buffer"]):
-    """The unread bytes of each stream of a connection."""
+    """The yamux receive buffers of one connection, keyed by stream id, with size limits added."""
 
     def __init__(self, of_peer: Callable[[], int]) -> None:
         super().__init__()
@@ -97,16 +109,21 @@ class _Buffers(dict[int, "_Buffer"]):
 
     @property
     def unread_bytes(self) -> int:
-        """On all connections of the peer, or on this one while the network does not list it yet."""
+        """The number of unread bytes on all connections of this peer.
+
+        A new connection that the network does not list yet is counted on its own.
+        """
         return max(self._of_peer(), sum(buffer.counted_bytes for buffer in self.values()))
 
 
 class _Buffer(bytearray):
+    """A stream's receive buffer, which closes the connection if the peer overfills it."""
+
     def __init__(self, data: bytearray, all_buffers: _Buffers) -> None:
         super().__init__(data)
         self._all_buffers = all_buffers
         self.extra_bytes = 0
-        """What it may hold because its window has grown beyond the usual."""
+        """Number of bytes exempt from the limits because the window has grown for high latency."""
 
     @property
     def counted_bytes(self) -> int:
@@ -115,12 +132,12 @@ class _Buffer(bytearray):
     def extend(self, data: Iterable[SupportsIndex]) -> None:
         super().extend(data)
         if len(self) <= UNREAD_PER_PEER_MAX // STREAMS_PER_PEER_MAX:
-            return  # then all streams of a peer together are within its bound
-        # The library's sums allow a little more than the window, but never twice as much.
+            return  # buffers this small cannot exceed the peer's limit, even all together
+        # The library's accounting allows slightly more than the window, but never twice as much.
         exceeds_window = self.counted_bytes > 2 * WINDOW_BYTES_MAX
         if exceeds_window or self._all_buffers.unread_bytes > UNREAD_PER_PEER_MAX:
             self.clear()
-            # The one exception with which the library closes the connection.
+            # This is the only exception that makes the library close the connection.
             raise trio.TooSlowError("more was sent on a stream than its window")
 
 
@@ -177,14 +194,14 @@ class _Listener(IListener):
 def build_host(
     identity: Identity, transport: ITransport, *, connections_max: int, negotiate_s: float
 ) -> IHost:
-    """A host with Noise and yamux over one transport that does nothing unasked."""
+    """Build a Noise and yamux host. Call `disable_auto_connect` on it once it is running."""
     if not os.environ.get("LIBP2P_DEBUG"):
-        # The library logs each refused dial as an error; here these are events.
+        # The library logs each refused dial as an error, but meshd reports those as events.
         logging.getLogger("libp2p").setLevel(logging.CRITICAL)
     keys = create_new_key_pair(identity.seed())
     host = new_host(
         key_pair=keys,
-        # Noise alone: a default host also accepts plaintext connections.
+        # Offer only Noise. A default host also accepts plaintext connections.
         sec_opt={NOISE: NoiseTransport(keys, create_new_x25519_key_pair().private_key)},
         muxer_opt={TProtocol(YAMUX): Yamux},
         transports=[transport],
@@ -193,7 +210,7 @@ def build_host(
             max_connections=connections_max,
             min_connections=0,
             # The library dials known peers until it has (low + high) / 2 connections, and prunes
-            # above high. `disable_auto_connect` stops both; at zero neither starts before that.
+            # above high. `disable_auto_connect` stops both, and zeros keep them idle until then.
             low_watermark=0,
             high_watermark=0,
             max_connections_per_peer=connections_max,
@@ -205,33 +222,34 @@ def build_host(
         disable_identify_address_discovery=True,
     )
     network: Any = host.get_network()
-    # `Neighbours` decides when to dial again.
+    # `Neighbours` has its own retry policy.
     network.retry_config = RetryConfig(max_retries=0)
-    # It miscounts connections and streams, and its stream semaphore waits where it should refuse.
+    # The resource manager miscounts connections and streams, and blocks where it should refuse.
     network.set_resource_manager(None)
     _enforce_windows(network)
     # Addresses of peers come from signed records, not from identify-push.
     host.remove_stream_handler(ID_PUSH)
-    # Identify requests are answered, but not sent: each costs both ends a stream.
+    # Answer identify requests but do not send any, since each costs both ends a stream.
     for notifee in list(network.notifees):
         if type(notifee).__name__ == "_IdentifyNotifee":
             network.remove_notifee(notifee)
     network.set_stream_handler(_guarded(network.common_stream_handler, network))
     # The library starts a pruning or dialling task for each connection that opens or closes, unless
-    # it started one within the last second or five of real time. Then the load of the machine would
-    # decide which tasks run, in simulated time too.
+    # it started one in the last 1 or 5 s of real time. That would make simulations depend on the
+    # load of the machine.
     network._schedule_prune = network._schedule_auto_connect = _do_nothing
     return host
 
 
 def _do_nothing() -> None:
-    """Replaces what the library does of itself when connections open and close."""
+    """Replace the library's automatic dialling and pruning when connections open and close."""
 
 
 def _enforce_windows(network: Any) -> None:
-    """Close the connection of a peer that sends more on a stream than its window.
+    """Patch yamux to enforce flow control, and to use the fast path of `secure_socket.py`.
 
-    The library only logs that, and keeps all bytes of a stream that is not being read.
+    A peer that sends more on a stream than its window allows is disconnected. The library only logs
+    the violation, and buffers the data without limit.
     """
     streams: Any = YamuxStream
     streams._apply_autotune_epoch = _grow_window
@@ -262,7 +280,7 @@ _library_grow_window = YamuxStream._apply_autotune_epoch
 
 
 def _grow_window(stream: Any, buffered: int) -> int:
-    """The growth of a window that the library chooses; none beyond our bound."""
+    """Let the library auto-tune a receive window up to meshd's limit, and return the increase."""
     is_far = getattr(stream, "is_link", False) and stream.conn.rtt() >= FAR_RTT_S
     if 2 * stream.target_recv_window > (FAR_WINDOW_BYTES_MAX if is_far else WINDOW_BYTES_MAX):
         return 0
@@ -273,7 +291,7 @@ def _grow_window(stream: Any, buffered: int) -> int:
 
 
 def mark_as_link(stream: Any) -> None:
-    """Its window may grow with its round trip, unlike that of a client's stream."""
+    """Mark a stream as a link between nodes, so that high latency allows it a larger window."""
     stream.muxed_stream.is_link = True
 
 
@@ -281,9 +299,9 @@ _library_send_credit = YamuxStream._auto_tune_and_send_window_update
 
 
 async def _send_credit(stream: Any, *, bytes_read: int = 0) -> None:
-    """Send credit once half a window or `CREDIT_BYTES_MAX` was read.
+    """Send a yamux window update once half a window or `CREDIT_BYTES_MAX` has been read.
 
-    The library sends it after each read, so that every small frame is answered by a frame.
+    The library sends an update after every read, which would double the number of small frames.
     """
     owed = stream.owed_bytes = getattr(stream, "owed_bytes", 0) + bytes_read
     if not bytes_read or owed >= min(stream.target_recv_window // 2, CREDIT_BYTES_MAX):
@@ -292,14 +310,17 @@ async def _send_credit(stream: Any, *, bytes_read: int = 0) -> None:
 
 
 async def disable_auto_connect(host: IHost) -> None:
-    """Stop the auto-connector, which dials every known peer, and the pruner of a running host."""
+    """Stop a running host from dialling known peers and pruning connections on its own."""
     network: Any = host.get_network()
     await network.auto_connector.stop()
     await network.connection_pruner.stop()
 
 
 def bound_addresses(host: IHost, requested: Sequence[str]) -> tuple[str, ...]:
-    """The addresses with ports and ids on which the host listens, in the order requested."""
+    """Return the addresses that the host listens on, with actual ports and its peer id.
+
+    The order follows `requested`, and addresses that could not be bound are omitted.
+    """
     listeners: dict[str, IListener] = host.get_network().listeners
     listening = (
         listeners[where] for where in map(str, map(Multiaddr, requested)) if where in listeners
@@ -312,7 +333,10 @@ def bound_addresses(host: IHost, requested: Sequence[str]) -> tuple[str, ...]:
 def _guarded(
     handler: Callable[[INetStream], Awaitable[None]], network: Any
 ) -> Callable[[INetStream], Awaitable[None]]:
-    """Wrap the handler of inbound streams, so that an exception ends only its stream."""
+    """Wrap the inbound stream handler to enforce the stream limits and contain exceptions.
+
+    An exception resets only its own stream, instead of stopping the host.
+    """
 
     async def guarded(stream: INetStream) -> None:
         connection: Any = getattr(stream, "swarm_conn", None)

@@ -1,4 +1,4 @@
-"""Emulated distance: holds received frames for the light time of their contact."""
+"""Emulates distance by delaying received frames for the propagation time of their link."""
 
 from __future__ import annotations
 
@@ -8,12 +8,11 @@ from collections.abc import Awaitable, Callable
 import trio
 
 _FRAMES_PER_TURN = 64
+"""Number of frames delivered before yielding to other trio tasks."""
 
 
 class LightDelayQueue:
-    """Frames with a due time each, delivered in order and never early; bounded in count and
-    bytes.
-    """
+    """A FIFO queue that delays each frame until its due time, limited in frames and in bytes."""
 
     def __init__(self, count_max: int, bytes_max: int) -> None:
         self.count_max = count_max
@@ -27,7 +26,7 @@ class LightDelayQueue:
         return len(self._items)
 
     async def wait_for_room(self, size: int) -> None:
-        """Return once `size` more bytes fit. An empty queue takes any frame."""
+        """Wait until a frame of `size` bytes fits. An empty queue accepts a frame of any size."""
         while self._items and (
             len(self._items) >= self.count_max or self._bytes + size > self.bytes_max
         ):
@@ -35,7 +34,10 @@ class LightDelayQueue:
             await self._room.wait()
 
     def put(self, item: bytes | None, due: float) -> None:
-        """Hold an item until trio time `due`, or until the one before it is delivered, if later."""
+        """Queue a frame for delivery at trio time `due`, but never before an earlier frame.
+
+        An item of None marks the end of the stream.
+        """
         if self._items:
             due = max(due, self._items[-1][0])
         self._items.append((due, item))
@@ -45,8 +47,9 @@ class LightDelayQueue:
     async def release_to(
         self, deliver: Callable[[bytes], None], room: Callable[[], Awaitable[None]] | None = None
     ) -> None:
-        """Deliver each item when it is due and there is room. Returns at a None, which is the
-        end.
+        """Pass each frame to `deliver` when it is due, and return at the end-of-stream marker.
+
+        If `room` is given, it is awaited before each delivery, which applies backpressure.
         """
         delivered = 0
         while True:
@@ -55,7 +58,7 @@ class LightDelayQueue:
                 await self._arrived.wait()
             due, item = self._items[0]
             if trio.current_time() < due:
-                # trio should never wake early; the loop checks again in any case.
+                # Check the time again after sleeping, so that no frame is ever early.
                 await trio.sleep_until(due)
                 continue
             if room is not None:

@@ -1,6 +1,6 @@
-"""Links over libp2p: TCP, Noise, yamux, and one long-lived stream of frames for each link.
+"""Opens, accepts and closes the links between nodes, over TCP with Noise and yamux.
 
-`Libp2pLinks` opens and accepts links; `stream.py` has the life of one.
+Each link is one long-lived libp2p stream of frames, which `stream.py` reads and writes.
 """
 
 from __future__ import annotations
@@ -38,32 +38,41 @@ from protocols.priority import Priority
 from protocols.types import Instant, LinkId, NodeId
 
 if TYPE_CHECKING:
-    # trio-typing comes with py-libp2p and hides trio's own types, this one among them.
+    # py-libp2p installs trio-typing, whose stubs hide trio's own `TaskStatus`.
     from trio_typing import TaskStatus
 
 
 HANDSHAKE_LIGHT_TIMES = 15
-"""Light times until the dialled end has its link, for TCP, Noise, yamux and a stream (measured in
-tests/parity). With emulated distance a dial waits as long."""
+"""Number of one-way light delays until the dialled node has its link, as measured in tests/parity.
+
+This covers the handshakes of TCP, Noise, yamux and the stream. When distance is emulated, each dial
+is delayed by this many light delays.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class TransportLimits:
-    """What all links together may take. Times are seconds of trio's clock."""
+    """Limits and timeouts for all of a daemon's links together. Times are seconds on
+    trio's clock.
+    """
 
     links_max: int = 256
     links_per_node_max: int = 8
     connections_per_node_max: int = 8
     dials_max: int = 64
+    """Maximum number of pending dials, queued ones included. Further dials fail at once."""
     dials_at_once_max: int = 16
+    """Maximum number of dials that run concurrently. The others wait in a queue."""
     dial_s: float = 10.0
+    """Timeout for establishing a connection."""
     negotiate_s: float = 10.0
+    """Timeout for each protocol negotiation, and the longest that a connection may stay idle."""
     link: LinkLimits = field(default_factory=LinkLimits)
 
 
 @dataclass(frozen=True, slots=True)
 class LinkInfo:
-    """The state of one link, for views."""
+    """A snapshot of one open link and its traffic counters, for status displays."""
 
     link: LinkId
     node: NodeId
@@ -78,7 +87,7 @@ class LinkInfo:
 
 @dataclass(slots=True, eq=False)
 class _Link:
-    """A link that is up, with its stream and connection."""
+    """An open link, with the libp2p stream and connection that carry it."""
 
     link: LinkId
     node: NodeId
@@ -93,15 +102,23 @@ class _Link:
 
 
 class Libp2pLinks:
-    """`LinkPort` over one libp2p host. `open`, `close` and `send` never wait. While `run` runs,
-    each link posts one LinkUp, its frames in order, and one LinkDown.
+    """A `LinkPort` that carries a node's links over one libp2p host.
 
-    - `room` is awaited before a frame is posted; until then the link is not read
-    - `requests` answers clients on other streams
-    - `emulate` returns the seconds for which a frame from a node is held before it is posted; if
-      infinite, nothing passes between the two nodes, dials included
-    - `transport` replaces TCP, in a simulator
-    - `now` is the clock of `LinkInfo.since`
+    `open`, `close` and `send` never block. While `run` is active, each link posts one `LinkUp`,
+    then its frames in order, and finally one `LinkDown`.
+
+    Args:
+        identity: The node's key.
+        listen: The multiaddrs to listen on.
+        post: Receives the events of all links.
+        room: Awaited before each frame is posted. The link is not read meanwhile, which applies
+            backpressure to the sender.
+        requests: The server for requests from clients that are not nodes.
+        emulate: Returns the emulated one-way delay from a node, in seconds. Infinity blocks all
+            traffic with that node, including dials.
+        limits: Replaces the default limits and timeouts.
+        transport: Replaces TCP, for use in a simulator.
+        now: The clock for `LinkInfo.since`.
     """
 
     def __init__(
@@ -126,7 +143,7 @@ class Libp2pLinks:
         self._room = room
         self._requests = requests
         self._stopping = False
-        # Connections without a link, new or about to close, need room besides.
+        # Leave room for connections that have no link because they are opening or closing.
         self._connections_max = 2 * self.limits.links_max
         self._transport = transport or BoundedTcp(self._connections_max)
         self._host: IHost | None = None
@@ -140,31 +157,31 @@ class Libp2pLinks:
     # --- LinkPort ---------------------------------------------------------------------------------
 
     def open(self, node: NodeId, addresses: tuple[str, ...]) -> None:
-        """Dial a node at its addresses, in order; LinkUp or LinkFailed follows."""
+        """Start dialling a node's addresses in order. `LinkUp` or `LinkFailed` is posted later."""
         if not self._stopping:
             self._running_nursery().start_soon(self._open, node, addresses)
 
     def send(self, link: LinkId, frame: bytes, priority: Priority = Priority.CONTROL) -> None:
-        """Queue a frame; on a link that is down it is dropped (its LinkDown is on the way)."""
+        """Queue a frame on a link, or drop it silently if the link is already down."""
         entry = self._links.get(link)
         if entry is not None:
             entry.stream.send(frame, priority)
 
     def close(self, link: LinkId, code: str) -> None:
-        """End a link; frames sent before may still leave. LinkDown with this code follows."""
+        """Close a link and post `LinkDown` with `code`. Queued frames may still be sent."""
         entry = self._links.get(link)
         if entry is not None and entry.stream.code is None:
             entry.gracefully = True
             entry.stream.close(code, gracefully=True)
 
     def drop_silently(self, link: LinkId, code: str) -> None:
-        """End a link without telling the peer, so that it goes silent: for experiments."""
+        """Abort a link without sending its queued frames or a goodbye, to inject a fault."""
         entry = self._links.get(link)
         if entry is not None:
             entry.stream.close(code)
 
     def peers(self) -> tuple[LinkInfo, ...]:
-        """The links that are up, oldest first."""
+        """Return a snapshot of every open link, oldest first."""
         return tuple(
             LinkInfo(
                 entry.link,
@@ -180,14 +197,18 @@ class Libp2pLinks:
             for entry in self._links.values()
         )
 
-    # --- Life -------------------------------------------------------------------------------------
+    # --- Host -------------------------------------------------------------------------------------
 
     async def run(
         self, *, task_status: TaskStatus[tuple[str, ...]] = trio.TASK_STATUS_IGNORED
     ) -> None:
-        """Run the host until cancelled, then close every socket; nothing is posted after that.
+        """Run the libp2p host until cancelled, then close all sockets without posting more events.
 
-        `task_status` gets the addresses, each with /p2p/ID. Raises MeshError "cannot-listen".
+        Args:
+            task_status: Receives the listening addresses, each with /p2p/ID, once they are bound.
+
+        Raises:
+            MeshError: "cannot-listen" if an address cannot be bound.
         """
         stop = trio.CancelScope()
         done = trio.Event()
@@ -195,7 +216,7 @@ class Libp2pLinks:
         refusals: list[MeshError] = []
 
         async def shielded() -> None:
-            # A cancelled py-libp2p leaks sockets and tasks, so the host is closed instead.
+            # Cancelling py-libp2p leaks sockets and tasks, so shield the host and close it instead.
             try:
                 with life:
                     await self._run_host(stop, task_status, refusals)
@@ -219,7 +240,7 @@ class Libp2pLinks:
         task_status: TaskStatus[tuple[str, ...]],
         refusals: list[MeshError],
     ) -> None:
-        """Run until `stop`; return at once, with a refusal, if an address cannot be listened on."""
+        """Run the host until `stop` is cancelled. If binding fails, add the error to `refusals`."""
         limits = self.limits
         host = build_host(
             self.identity,
@@ -253,7 +274,11 @@ class Libp2pLinks:
                 await host.close()
 
     async def listen_on(self, addresses: tuple[str, ...]) -> None:
-        """From now on there alone; links stay. Raises MeshError "cannot-listen"."""
+        """Replace the set of listening addresses, leaving existing links open.
+
+        Raises:
+            MeshError: "cannot-listen" if an address cannot be bound.
+        """
         assert self._host is not None
         network: Any = self._host.get_network()
         missing = dict.fromkeys(addresses)
@@ -282,7 +307,10 @@ class Libp2pLinks:
                 nursery.start_soon(partial(hang_up, connection, within_s=within_s))
 
     async def _drop_idle(self, host: IHost) -> None:
-        """Close unused connections: a new one has 5 to 10 s to open a link or send a request."""
+        """Close idle connections periodically.
+
+        With the default limits, a new connection has 5 to 10 s to open a link or send a request.
+        """
         while True:
             await trio.sleep(self.limits.negotiate_s / 2)
             for connection in self._uses.unused(connections(host)):
@@ -313,7 +341,11 @@ class Libp2pLinks:
         await self._run_link(entry)
 
     async def _dial(self, node: NodeId, addresses: tuple[str, ...]) -> _Link:
-        """Raises the MeshError of the first address: that is the one that was asked for."""
+        """Try a node's addresses in order, and return the first link that opens.
+
+        Raises:
+            MeshError: All addresses failed. The error is that of the first, preferred address.
+        """
         limits = self.limits
         failures = list[MeshError]()
         full = MeshError("too-many-links", f"as many links are up as may be, or to {node}")
@@ -338,7 +370,7 @@ class Libp2pLinks:
         raise next(iter(failures), MeshError("bad-address", f"no address of {node} is known"))
 
     async def _connect(self, node: NodeId, address: str) -> tuple[Connection, INetStream]:
-        """Dial each IP address that an address stands for, until one answers."""
+        """Resolve an address, and dial each resulting IP address until one succeeds."""
         assert self._host is not None
         limits = self.limits
         failures = list[MeshError]()
@@ -358,14 +390,18 @@ class Libp2pLinks:
         raise failures[0]
 
     async def _emulate_handshake(self, node: NodeId) -> None:
-        """Wait as long as a handshake takes at the emulated distance. MeshError "dial-timeout"."""
+        """Sleep for as long as the handshakes would take at the emulated distance to a node.
+
+        Raises:
+            MeshError: "dial-timeout" if the node is unreachable in the emulation.
+        """
         wait_s = HANDSHAKE_LIGHT_TIMES * self._emulate(node) if self._emulate is not None else 0.0
         await trio.sleep(min(wait_s, self.limits.dial_s))
         if wait_s == math.inf:
             raise MeshError("dial-timeout", "no answer")
 
     async def _accept(self, raw: INetStream) -> None:
-        """A peer has opened a stream of our protocol. Returns when the link is over."""
+        """Turn an inbound stream into a link if the limits allow it, and return when it closes."""
         connection: Any = raw.swarm_conn  # type: ignore[attr-defined]
         node = NodeId(str(raw.muxed_conn.peer_id))
         nursery = self._nursery
@@ -379,7 +415,7 @@ class Libp2pLinks:
         await entry.closed.wait()
 
     async def _answer(self, protocol: str, raw: INetStream) -> None:
-        """A client has opened a stream for a request."""
+        """Serve the request on a stream that a client has opened."""
         connection: Any = raw.swarm_conn  # type: ignore[attr-defined]
         peer = NodeId(str(raw.muxed_conn.peer_id))
         assert self._requests is not None
@@ -430,7 +466,7 @@ class Libp2pLinks:
             entry.closed.set()
 
     async def _close_link(self, entry: _Link) -> None:
-        """Close the stream, and the connection with its last link."""
+        """Close a link's stream, and also its connection if nothing else uses it."""
         within_s = self.limits.link.close_seconds_max
         self._uses.end(entry.connection)
         if not entry.gracefully:
@@ -439,8 +475,8 @@ class Libp2pLinks:
         if self._uses.any(entry.connection):
             return
         if entry.gracefully:
-            # yamux drops unread data when a connection closes. The peer closes it after it has read
-            # everything.
+            # yamux discards unread data when a connection closes, so wait for the peer to close
+            # it after reading everything.
             with trio.move_on_after(within_s):
                 await entry.connection.event_closed.wait()
         await self._drop(entry.connection)

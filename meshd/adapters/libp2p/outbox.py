@@ -1,4 +1,4 @@
-"""The outbox of one link: frames in order of priority, cut into writes."""
+"""The send queue of one link, which orders frames by priority and packs them into writes."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from protocols.priority import Priority
 
 
 class Outbox:
-    """Bounded in count and bytes over all priorities.
+    """A priority queue of outgoing frames, limited in total frames and total bytes.
 
-    A frame that has started to leave is finished first, so an urgent one waits for one frame at
-    most, besides the bytes that the stream holds already.
+    A partly sent frame is always finished first. An urgent frame therefore waits for at most one
+    other frame, plus whatever the stream has already buffered.
     """
 
     def __init__(self, frames_max: int, bytes_max: int) -> None:
@@ -20,16 +20,16 @@ class Outbox:
         self._bytes_max = bytes_max
         self._queues: tuple[deque[bytes], ...] = tuple(deque() for _ in Priority)
         self._current = memoryview(b"")
-        """The rest of the frame that has started to leave."""
+        """The unsent remainder of the frame that is being sent."""
         self.frames = 0
         self.bytes = 0
 
     def __len__(self) -> int:
-        """Frames that have not left completely."""
+        """Return the number of frames that have not been sent completely."""
         return self.frames
 
     def put(self, frame: bytes, priority: Priority) -> bool:
-        """Queue a frame; False if there is no room for it."""
+        """Queue a frame and return True, or return False if the queue has no room for it."""
         size = len(frame) + LENGTH_BYTES
         if self.frames >= self._frames_max or self.bytes + size > self._bytes_max:
             return False
@@ -39,7 +39,9 @@ class Outbox:
         return True
 
     def take(self, count: int) -> tuple[bytes, int]:
-        """Up to `count` bytes of the stream, and how many frames end among them."""
+        """Remove up to `count` bytes to write, and return them with the number of frames
+        completed.
+        """
         pieces: list[bytes | memoryview] = []
         ended = 0
         room = count
@@ -54,7 +56,7 @@ class Outbox:
         return b"".join(pieces), ended
 
     def clear(self) -> None:
-        """Drop everything that has not left."""
+        """Discard all unsent data."""
         self.frames = self.bytes = 0
         self._current = memoryview(b"")
         for queue in self._queues:

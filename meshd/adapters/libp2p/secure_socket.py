@@ -1,7 +1,8 @@
-"""A fast path for the bytes, Noise messages and yamux frames of one connection.
+"""A fast path for the socket I/O, Noise messages and yamux frames of one connection.
 
-py-libp2p makes six calls and as many copies for each message, and takes locks around state that a
-single task uses. In trio each lock costs a turn of the event loop: half the CPU time of a blob.
+py-libp2p makes six calls and six copies for each message, and locks state that only one task uses.
+In trio, every lock costs an iteration of the event loop, which adds up to half the CPU time of a
+blob transfer.
 """
 
 from __future__ import annotations
@@ -13,35 +14,46 @@ from libp2p.io.exceptions import ConnectionClosedError, IncompleteReadError
 from libp2p.io.trio import TrioTCPStream
 
 LENGTH_BYTES = 2
-"""Before each message, big-endian (the libp2p specification of Noise)."""
+"""Size of the big-endian length prefix of each Noise message, as the libp2p specification
+sets it.
+"""
 
 PLAIN_BYTES_MAX = 65_519
-"""In one message."""
+"""Maximum number of plaintext bytes in one Noise message."""
 
 BODY_S = 60.0
+"""Timeout in seconds for the body of a yamux frame to arrive after its header."""
 
 FRAME_BYTES_MAX = 2 << 20
-"""Of yamux, and twice what any window here can have."""
+"""Maximum accepted size of a yamux frame, which is twice the ordinary maximum receive window."""
 
 MESSAGES_A_TURN = 64
-"""Read before other tasks run, so that a peer with many small messages does not delay them."""
+"""Number of Noise messages read before yielding, so that one peer cannot starve other tasks."""
 
 _RECEIVE_BYTES = 2 * (LENGTH_BYTES + PLAIN_BYTES_MAX + 16)
-"""Two messages of the longest, each with its tag of 16 bytes."""
+"""Size of one socket read: two Noise messages of maximum length, each with its 16-byte tag."""
 
-# How long the handler of a closed connection may clean up. py-libp2p leaks those that do not end.
+
 _CLEANUP_S = 1.0
+"""Seconds that a closed connection's handler may run before it is cancelled.
+
+py-libp2p would leak a handler that never returns.
+"""
 
 
 class BufferedSocket(TrioTCPStream):
-    """Reads a socket in large pieces, and ends the handler of an accepted one after `close`.
+    """A TCP stream for libp2p that buffers its reads.
 
-    Noise reads 2 bytes, then a message: with a buffer that is one system call instead of two.
+    Noise reads a 2-byte length and then the message, and the buffer serves both from one system
+    call.
     """
 
     def __init__(self, stream: trio.SocketStream) -> None:
         super().__init__(stream)
         self.scope = trio.CancelScope()
+        """The cancel scope of an inbound connection's handler, which expires shortly
+        after `close`.
+        """
         self._unread = memoryview(b"")
 
     async def read(self, n: int | None = None) -> bytes:
@@ -55,7 +67,7 @@ class BufferedSocket(TrioTCPStream):
         return data
 
     async def _receive(self) -> bytes:
-        """As in the library, without its lock: a single task reads here."""
+        """Receive from the socket without the library's lock, since only one task reads."""
         try:
             return bytes(await self.stream.receive_some(_RECEIVE_BYTES))
         except trio.BrokenResourceError as error:
@@ -64,7 +76,9 @@ class BufferedSocket(TrioTCPStream):
             return b""
 
     async def read_exactly(self, count: int) -> bytes:
-        """Read `count` bytes. IncompleteReadError if the peer ends the connection before."""
+        """Read exactly `count` bytes, raising `IncompleteReadError` if the connection
+        ends first.
+        """
         data = await self.read(count)
         while len(data) < count:
             more = await self.read(count - len(data))
@@ -74,8 +88,9 @@ class BufferedSocket(TrioTCPStream):
         return data
 
     async def send(self, data: bytearray) -> int:
-        """Send a part; returns its length. Nothing is sent if cancelled; after `close` data is
-        lost.
+        """Send as much of `data` as the socket accepts, and return the number of bytes sent.
+
+        A cancelled call sends nothing. After `close`, the data is discarded and counted as sent.
         """
         try:
             return await self.stream.socket.send(data)
@@ -87,7 +102,9 @@ class BufferedSocket(TrioTCPStream):
             raise ConnectionClosedError(f"reset by the peer: {error}", transport="tcp") from error
 
     def get_remote_address(self) -> tuple[str, int] | None:
-        """As in the library, which returns None for IPv6."""
+        """Return the peer's IP address and port. Unlike the library's method, this
+        supports IPv6.
+        """
         try:
             name = self.stream.socket.getpeername()
         except OSError:
@@ -100,7 +117,7 @@ class BufferedSocket(TrioTCPStream):
 
 
 class EagerLock:
-    """A lock that costs no turn of the loop while it is free."""
+    """An async lock that does not yield to the event loop when it is uncontended."""
 
     def __init__(self) -> None:
         self._is_held = False
@@ -112,12 +129,13 @@ class EagerLock:
         self._is_held = True
 
     async def __aexit__(self, *error: object) -> None:
-        self._is_held = bool(self._waiting and self._waiting.unpark())  # handed to the next
+        self._is_held = bool(self._waiting and self._waiting.unpark())  # pass to the next waiter
 
 
 class NoiseConnection:
-    """Replaces the library's `SecureSession` after the handshake. yamux reads from it in one task,
-    and writes to it under its lock.
+    """A faster replacement for the library's `SecureSession`, used after the Noise handshake.
+
+    yamux reads from the connection in a single task, and its writes are serialised by a lock.
     """
 
     def __init__(self, session: Any, socket: BufferedSocket) -> None:
@@ -126,18 +144,21 @@ class NoiseConnection:
         self._writing = EagerLock()
         self._noise = session.conn.noise_state
         self._plain = memoryview(session._drain(None))
-        """The unread rest of the last message."""
+        """The decrypted bytes of the last message that have not been read yet."""
         self._messages = 0
         self._unsent = bytearray()
-        """Encrypted data left by a cancelled writer. The next writer sends it first, since the peer
-        can decrypt messages only in order.
+        """Encrypted data that is not sent yet, possibly left behind by a cancelled writer.
+
+        The next writer sends this first, because the peer can only decrypt messages in order.
         """
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._session, name)
 
     async def read(self, count: int) -> bytes:
-        """Read `count` bytes. IncompleteReadError if the connection ends before."""
+        """Return exactly `count` decrypted bytes, or raise `IncompleteReadError` at end
+        of stream.
+        """
         plain = self._plain
         self._plain = memoryview(b"")  # a cancelled read must not leave half a frame
         if not plain:
@@ -151,10 +172,12 @@ class NoiseConnection:
         return bytes(plain[:count])
 
     async def read_body(self, length: int) -> bytes:
-        """Read the body of a frame.
+        """Read the body of a yamux frame.
 
-        If it does not come, later frames cannot be read either. TooSlowError is the one exception
-        with which the library closes the connection; others only end a stream.
+        Raises:
+            trio.TooSlowError: The body is too long, late or incomplete, so that no later frame can
+                be read either. This is the only exception that makes the library close the whole
+                connection instead of one stream.
         """
         if length > FRAME_BYTES_MAX:
             raise trio.TooSlowError(f"a frame of {length} bytes, at most {FRAME_BYTES_MAX}")
@@ -177,13 +200,14 @@ class NoiseConnection:
         return message
 
     async def write_frame(self, data: bytes) -> None:
-        """Write one frame, after those that other streams are writing."""
+        """Write one yamux frame, waiting for any frame that another stream is writing."""
         async with self._writing:
             await self.write(data)
 
     async def write(self, data: bytes) -> None:
-        """Write all data, in as many messages as needed. If cancelled, the next writer completes
-        it.
+        """Encrypt and send `data`, split into as many Noise messages as needed.
+
+        If the call is cancelled after encrypting, the next write sends the remainder first.
         """
         await self._flush()
         for start in range(0, len(data), PLAIN_BYTES_MAX):

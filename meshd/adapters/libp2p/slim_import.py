@@ -1,4 +1,4 @@
-"""Imports py-libp2p without the libraries that no daemon uses: a sixth of the start, and 18 MB."""
+"""Imports py-libp2p without its unused dependencies, saving 18 MB and a sixth of startup time."""
 
 from __future__ import annotations
 
@@ -15,13 +15,14 @@ UNUSED = (
     "dns",  # names are resolved before a dial
     *("trio_websocket", "miniupnpc", "zeroconf"),
 )
-"""Imported by py-libp2p 0.8.1 for transports and services that are off here (`host.py`)."""
+"""The packages that py-libp2p 0.8.1 imports for transports and services that meshd disables."""
 
 
 def import_libp2p() -> None:
-    """Import it with empty modules in place of `UNUSED`. Later imports of these get the real ones.
+    """Import py-libp2p with stub modules in place of the packages in `UNUSED`.
 
-    Must be called before the first import of py-libp2p; after that it does nothing.
+    Later imports of those packages get the real ones. The function does nothing if py-libp2p has
+    already been imported, so call it first.
     """
     if "libp2p" in sys.modules:
         return
@@ -36,6 +37,8 @@ def import_libp2p() -> None:
 
 
 class _Finder(MetaPathFinder, Loader):
+    """An import hook that supplies a stub for every module of the packages in `UNUSED`."""
+
     def __init__(self) -> None:
         self.replaced: list[str] = []
 
@@ -51,17 +54,19 @@ class _Finder(MetaPathFinder, Loader):
         return _StandIn(spec.name)
 
     def exec_module(self, module: ModuleType) -> None:
-        """The module stays empty."""
+        """Do nothing, since a stub module has no code."""
 
 
 class _StandIn(ModuleType):
-    """Has every attribute: each is a class, since some are used as base classes."""
+    """A stub module in which every attribute is a dummy class, since some serve as base classes."""
 
     def __getattr__(self, name: str) -> Any:
         return getattr(_Nothing, name)
 
 
 class _Named(type):
+    """A metaclass that creates a new dummy class for any attribute that is looked up."""
+
     def __getattr__(cls, name: str) -> Any:
         if name.startswith("__"):
             raise AttributeError(name)
@@ -69,4 +74,4 @@ class _Named(type):
 
 
 class _Nothing(metaclass=_Named):
-    """The class whose attributes are those of all stand-ins."""
+    """The dummy class from which stub modules take their attributes."""

@@ -1,6 +1,7 @@
-"""One link: frames in and out of one byte stream, with bounds, batches and emulated light time.
+"""Sends and receives the frames of one link over a byte stream.
 
-Independent of libp2p: a stream is anything with `read`, `write` and `finish`.
+This module limits the queues, batches small frames into larger writes, and can emulate light delay
+and bandwidth. It does not import libp2p: any object with `read`, `write` and `finish` will do.
 """
 
 from __future__ import annotations
@@ -19,53 +20,66 @@ from protocols.frame import FrameDecoder
 from protocols.priority import Priority
 
 READ_BYTES_MAX = 65_536
+"""Maximum number of bytes requested from a stream in one read."""
 
 WRITE_BYTES_MAX = 65_507
-"""One yamux frame (12 bytes of header) in one Noise message (65,519 of plaintext): one TCP send."""
+"""Maximum size of one write, chosen so that it needs only one Noise message and one TCP send.
+
+A Noise message holds 65,519 bytes of plaintext, of which the yamux header takes 12.
+"""
 
 YAMUX_STALL_S = 5.0
-"""py-libp2p fails a write that gets no window for this long (hard-coded there)."""
+"""Seconds after which py-libp2p fails a write that flow control blocks. The library
+hard-codes it.
+"""
 
 BURST_S = 0.02
-"""Time that an emulated link makes up for, as a token bucket does: timers fire late."""
+"""Burst allowance of the emulated link's token bucket, in seconds. It makes up for late timers."""
 
 _FRAMES_PER_TURN = 64
+"""Number of frames delivered before yielding to other trio tasks."""
 
 
 class StreamLost(Exception):
-    """The peer is gone and has not ended the stream."""
+    """The error raised when a stream breaks without the peer having closed it cleanly."""
 
 
 class ByteStream(Protocol):
-    """The stream below a link. `read` returns b"" once the peer has ended it."""
+    """A reliable, ordered byte stream. `read` returns b"" once the peer has closed its side."""
 
     async def read(self, count: int) -> bytes: ...
     async def write(self, data: bytes) -> None: ...
     async def finish(self) -> None:
-        """End our side: nothing more will be written."""
+        """Half-close the stream, telling the peer that nothing more will be written."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class LinkLimits:
-    """The bounds of one link. A link with a full outbox is closed; one with too many held frames is
-    not read until there is room."""
+    """The queue limits and timeouts of one link.
+
+    A link whose send queue (outbox) overflows is closed. If the queue that holds incoming frames
+    for the emulated delay is full, the link is not read until there is room.
+    """
 
     outbox_frames_max: int = 4096
     outbox_bytes_max: int = 8_388_608
     held_frames_max: int = 16_384
     held_bytes_max: int = 16_777_216
     write_seconds_max: float = 15.0
+    """Timeout for one write, after which the link is closed."""
     close_seconds_max: float = 1.0
-    """Frames queued before a close may still leave within this time."""
+    """Time allowed for sending the queued frames when a link is closed gracefully."""
     silence_s: float = 5.0
-    """With emulated distance: how long an end takes to notice a peer that closed behind a cut."""
+    """Time that it takes to notice a peer's close while the emulated link is cut."""
     rate_mbps: float | None = None
-    """Emulated: the rate at which bytes leave."""
+    """The emulated sending rate in Mbit/s, or None for no limit."""
 
 
 @dataclass(slots=True)
 class LinkCounts:
+    """The traffic counters of one link."""
+
     frames_in: int = 0
     frames_out: int = 0
     frames_dropped: int = 0
@@ -74,11 +88,18 @@ class LinkCounts:
 
 
 class LinkStream:
-    """The life of one link. It ends once, with a code, and delivers nothing after that.
+    """The reader and writer of one link's frames.
 
-    `delay` returns the seconds for which data just read is held before its delivery, to emulate
-    distance: None delivers at once, and with infinity nothing passes. `room` is awaited before each
-    delivery; until then nothing more is read.
+    The link closes exactly once, with a code that gives the reason, and delivers nothing
+    afterwards.
+
+    Args:
+        stream: The byte stream that carries the link.
+        deliver: Receives each incoming frame.
+        limits: The queue limits and timeouts.
+        delay: Returns the emulated delay in seconds for data that has just been read. Infinity
+            drops the data. With None, frames are delivered at once.
+        room: Awaited before each delivery, which applies backpressure to the sender.
     """
 
     def __init__(
@@ -91,6 +112,7 @@ class LinkStream:
     ) -> None:
         self.counts = LinkCounts()
         self.code: str | None = None
+        """The reason why the link closed, or None while it is open."""
         self.ended = trio.Event()
         self._stream = stream
         self._deliver = deliver
@@ -101,14 +123,16 @@ class LinkStream:
         self._outbox_changed = trio.Event()
         self._held = LightDelayQueue(limits.held_frames_max, limits.held_bytes_max)
         self._free_at = -math.inf
-        """When an emulated link has sent all that was written."""
+        """The trio time at which the rate-limited link will have sent everything written so far."""
         self._held_code = ""
-        """The code with which the link ends once all held frames are delivered."""
+        """The code with which to close once all delayed frames are delivered, or "" if
+        not closing.
+        """
         self._receiving = trio.CancelScope()
         self._sending = trio.CancelScope()
 
     async def run(self) -> None:
-        """Read and write until the link ends; after a graceful close queued frames still leave."""
+        """Read and write frames until the link closes and any graceful close has completed."""
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._send_outbox)
             with self._receiving:
@@ -118,7 +142,10 @@ class LinkStream:
                         receiving.start_soon(self._release_held)
 
     def close(self, code: str, *, gracefully: bool = False) -> None:
-        """End the link, once. `gracefully`: queued frames may leave within `close_seconds_max`."""
+        """Close the link with a reason code, unless it is already closed.
+
+        With `gracefully`, queued frames are still sent for up to `close_seconds_max`.
+        """
         if self.code is not None:
             return
         self.code = code
@@ -133,8 +160,10 @@ class LinkStream:
     # --- out --------------------------------------------------------------------------------------
 
     def send(self, frame: bytes, priority: Priority = Priority.CONTROL) -> None:
-        """Queue a frame by its priority. A full outbox ends the link with "outbox-full", so that no
-        frame is lost silently."""
+        """Queue a frame for sending at the given priority.
+
+        If the queue is full, the link closes with "outbox-full", so that no frame is lost silently.
+        """
         if self.code is not None or self._held_code:
             self.counts.frames_dropped += 1
         elif self._outbox.put(frame, priority):
@@ -168,7 +197,7 @@ class LinkStream:
         except StreamLost:
             stalled = trio.current_time() - started >= YAMUX_STALL_S
             self._end_after_held("write-timeout" if stalled else "peer-closed")
-            # Queued frames are lost; frames read before may still be held.
+            # Outgoing frames are lost, but delayed incoming frames are still delivered.
             self._outbox.clear()
         else:
             self.counts.bytes_out += len(batch)
@@ -209,7 +238,7 @@ class LinkStream:
             await trio.lowlevel.checkpoint()
 
     def _end_after_held(self, code: str) -> None:
-        """End the link for a reason that came from the peer: not before its last frame."""
+        """Close the link for a reason caused by the peer, after delivering its delayed frames."""
         if self._delay is None:
             self.close(code)
         elif not self._held_code:
