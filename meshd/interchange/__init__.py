@@ -1,4 +1,4 @@
-"""Contact plans, routes and elements in the formats of other projects, written and read.
+"""Reads and writes contact plans, routes and orbital elements in other projects' formats.
 
-One file a format; start with `ion.py`, which does both.
+Each format has its own module. Start with `ion.py`, which both reads and writes.
 """

@@ -1,7 +1,8 @@
-"""A plan as CZML, for Cesium: satellites that move, stations, and links while they are open.
+"""Exports a contact plan as CZML for Cesium: moving satellites, stations and open links.
 
-Positions are Earth-fixed metres, one each 30 s, which Cesium interpolates by polynomials of degree
-5: so satellites are over the right places whatever its model of the Earth's rotation.
+Positions are sampled every 30 s, in metres, and Cesium interpolates them with polynomials of degree
+5. They are Earth-fixed, so satellites appear over the right places whichever model of the Earth's
+rotation Cesium uses.
 """
 
 from __future__ import annotations
@@ -21,16 +22,26 @@ from protocols.errors import InputError
 from protocols.types import SECOND
 
 SITES_MAX = 20_000
-"""Cesium draws no more at a bearable rate; each takes 1 kB for ten minutes."""
+"""Maximum number of sites in a CZML export.
+
+Cesium cannot draw more at a usable frame rate. Each site takes 1 kB per ten minutes.
+"""
 
 _LASER = [230, 120, 90, 140]
+"""RGBA colour of links between satellites."""
+
 _RADIO = [120, 200, 230, 120]
+"""RGBA colour of links to ground stations."""
 
 
 def write_czml(plan: ContactPlan, sky: Sky) -> Iterator[str]:
-    """The plan's window as CZML packets, line by line. Raises InputError "plan-too-large"."""
+    """Yield the lines of a CZML document that shows the plan's whole window.
+
+    Raises:
+        InputError: "plan-too-large" if the plan has more than `SITES_MAX` sites, or has no orbits.
+    """
     if plan.n_sites > SITES_MAX or plan.trajectory is None:
-        message = f"CZML is written for up to {SITES_MAX} sites, with orbits"
+        message = f"a CZML export needs a plan with orbits and at most {SITES_MAX:,} sites"
         raise InputError("plan-too-large", message)
     knots = plan.trajectory.knots()
     positions_m = 1e3 * to_fixed(plan.trajectory.positions, knots)
@@ -60,6 +71,9 @@ def _document(plan: ContactPlan) -> dict[str, Any]:
 def _site(
     plan: ContactPlan, sky: Sky, site: int, track: tuple[IntArray, FloatArray]
 ) -> dict[str, Any]:
+    """Return the CZML packet of one site. `track` holds its sample times and positions in
+    metres.
+    """
     name = plan.names[site]
     packet: dict[str, Any] = {"id": f"site-{site}", "name": name}
     if plan.kinds[site] == "ground":
@@ -70,7 +84,8 @@ def _site(
         packet["label"] = {"text": name, "font": "12px sans-serif", "pixelOffset": offset}
         packet["point"] = {"pixelSize": 6, "color": {"rgba": [255, 210, 90, 255]}}
         return packet
-    known = np.isfinite(track[1]).all(axis=1)  # an ephemeris begins and ends; a satellite decays
+    # Positions are NaN outside the span of an ephemeris, and after a satellite has decayed.
+    known = np.isfinite(track[1]).all(axis=1)
     runs = np.flatnonzero(np.diff(known, prepend=False, append=False)).reshape(-1, 2) - (0, 1)
     spans = np.clip(track[0][runs], plan.start, plan.end).tolist()
     shown = [_interval(begin, finish) for begin, finish in spans if begin < finish]
@@ -95,6 +110,7 @@ def _site(
 def _link(
     plan: ContactPlan, pair: tuple[int, int], intervals: list[tuple[int, int]]
 ) -> dict[str, Any]:
+    """Return the CZML packet of a line between two sites, visible only during their contacts."""
     a, b = pair
     ground = "ground" in (plan.kinds[a], plan.kinds[b])
     shown = [{"interval": _interval(plan.start, plan.end), "boolean": False}]

@@ -1,4 +1,7 @@
-"""Plans as graphs for Gephi, yEd, igraph and networkx: GraphML of an instant, GEXF of a window."""
+"""Exports contact plans as graphs for Gephi, yEd, igraph and networkx.
+
+GraphML holds the links of one instant. GEXF holds all contacts in the plan's window.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +18,14 @@ _KEYS = (
     ("delay_ms", "edge", "double"),
     ("rate_bps", "edge", "double"),
 )
+"""The GraphML attributes, each as (name, the element it belongs to, type)."""
 
 
 def write_graphml(plan: ContactPlan, at: Instant) -> Iterator[str]:
-    """The links open at an instant, line by line; node `n7` is site 7. Edges weigh `delay_ms`."""
+    """Yield the lines of a GraphML document of the links that are open at `at`.
+
+    Site 7 becomes the node `n7`. Each edge has the attributes `delay_ms` and `rate_bps`.
+    """
     yield '<?xml version="1.0" encoding="UTF-8"?>'
     yield '<graphml xmlns="http://graphml.graphdrawing.org/xmlns">'
     for key, of, kind in _KEYS:
@@ -39,9 +46,9 @@ def write_graphml(plan: ContactPlan, at: Instant) -> Iterator[str]:
 
 
 def write_gexf(plan: ContactPlan) -> Iterator[str]:
-    """A plan as a graph that changes: every link once, and its contacts as spells.
+    """Yield the lines of a dynamic GEXF graph, with one edge per link and one spell per contact.
 
-    Times are seconds after the plan's start, which the description gives.
+    Times are in seconds after the start of the plan, which the document's description states.
     """
     end = (plan.end - plan.start) / SECOND
     yield '<?xml version="1.0" encoding="UTF-8"?>'

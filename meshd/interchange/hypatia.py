@@ -1,9 +1,12 @@
-"""Writes Hypatia's folder of a network and its forwarding states, as its ns-3 module reads it.
+"""Exports a network and its forwarding state as a folder that Hypatia's ns-3 module can read.
 
-A file has the changes since the instant before: `current,destination,next,interface,next's
-interface`, with -1 where there is no path. Only ground stations are destinations. A satellite's
-lasers are its interfaces 0, 1... in the order of isls.txt, the next is its radio; a station has
-interface 0. This is satgenpy's `algorithm_free_one_only_over_isls`; its README has the formats.
+Each state file lists the changes since the previous step, one per line: current node, destination,
+next hop, outgoing interface and the next hop's interface. The last three are -1 if there is no
+path. Only ground stations are destinations.
+
+A satellite's lasers are its interfaces 0, 1, ... in the order of isls.txt, and the next number is
+its ground radio. A station has only interface 0. This matches satgenpy's
+`algorithm_free_one_only_over_isls`, whose README defines the formats.
 """
 
 from __future__ import annotations
@@ -32,34 +35,42 @@ from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 
 File: TypeAlias = tuple[str, str]
-"""A path inside the folder, and its text."""
+"""An exported file: its path relative to the folder, and its text."""
 
-# WGS-72, as satgenpy turns its stations into Cartesian metres.
 _A_M = 6_378_135.0
+"""Equatorial radius of the WGS-72 ellipsoid in metres, which satgenpy uses to place stations."""
+
 _ECCENTRICITY = 0.08181881066274845
+"""Eccentricity of the WGS-72 ellipsoid, which satgenpy uses to place stations."""
 
 DEVIATION_MAX_KM = 50.0
-"""Between a satellite here and in ns-3: 0.17 ms of light, 7 s of a pass."""
+"""Largest allowed distance between a satellite's position in meshd and in ns-3.
+
+It corresponds to 0.17 ms of light time, or 7 s of a pass.
+"""
 
 _PLUMB_DEG = 0.2
-"""The zenith of a station differs from the direction of the Earth's centre by so much at most."""
+"""Largest angle between a station's zenith and the line from the Earth's centre through it."""
 
 
 def write_folder(plan: ContactPlan, sky: Sky, policy: LinkPolicy, step: Duration) -> Iterator[File]:
-    """The folder of a sky's plan under a policy, file by file, with states each `step` from the
-    plan's start on.
+    """Yield the files of a Hypatia folder for a plan, with a forwarding state every `step`.
 
-    Lasers are all of the plan's, or those that came with the sky. Raises InputError
-    "not-hypatia" for a sky without stations, and for orbits that two lines cannot hold.
+    The folder lists every laser link that occurs in the plan, or the constellation's own list of
+    links if the policy is "listed".
+
+    Raises:
+        InputError: "not-hypatia" if there are no ground stations, or if two-line elements cannot
+            represent the orbits; "bad-step" unless `step` is a positive number of milliseconds.
     """
     if not sky.stations:
         raise InputError(
-            "not-hypatia", "Hypatia's states lead to ground stations: name some with --stations"
+            "not-hypatia", "Hypatia routes only to ground stations: name some with --stations"
         )
     listed = sky.wiring if policy.isl == "listed" else None
     wiring = listed or _fixed_links(plan, sky)
     if step <= 0 or step % MILLISECOND:
-        raise InputError("bad-step", "a step is whole milliseconds, and more than 0")
+        raise InputError("bad-step", "the step must be a positive whole number of milliseconds")
     yield "tles.txt", _tles(wiring, sky.during(plan.start, plan.end), plan.start, plan.end)
     yield "isls.txt", "".join(f"{a} {b}\n" for a, b in wiring.pairs)
     yield from _stations(sky.stations)
@@ -79,13 +90,15 @@ def write_folder(plan: ContactPlan, sky: Sky, policy: LinkPolicy, step: Duration
 
 @dataclass(frozen=True, slots=True)
 class InterfaceNumbers:
-    """The interface of each satellite's laser to another, and the number of its lasers."""
+    """Hypatia's numbering of the network interfaces of each node."""
 
     laser: dict[tuple[int, int], int]
+    """The interface that a satellite uses to reach a peer, keyed by (satellite, peer)."""
     lasers: tuple[int, ...]
+    """Number of lasers of each satellite, which is also the number of its ground interface."""
 
     def of(self, here: int, there: int) -> int:
-        """The interface of a node towards another; -1 without one."""
+        """Return the interface of `here` that leads to `there`, or -1 if either node is -1."""
         if there < 0 or here < 0:
             return -1
         satellites = len(self.lasers)
@@ -95,6 +108,7 @@ class InterfaceNumbers:
 
 
 def interface_numbers(wiring: FixedLinks, satellites: int) -> InterfaceNumbers:
+    """Number each satellite's laser interfaces in the order in which its links are listed."""
     laser = dict[tuple[int, int], int]()
     lasers = [0] * satellites
     for a, b in wiring.pairs:
@@ -105,9 +119,10 @@ def interface_numbers(wiring: FixedLinks, satellites: int) -> InterfaceNumbers:
 
 
 def next_hops(plan: ContactPlan, satellites: int, at: Instant) -> IntArray:
-    """The next node from every node to every station on the shortest path: (nodes, stations).
+    """Return the next hop on the shortest path from every node to every ground station.
 
-    -1 where there is none, and from a station to itself.
+    The array has the shape (nodes, stations). It holds -1 where there is no path, and for a
+    station's route to itself.
     """
     graph = graph_of(plan)
     assert graph is not None
@@ -118,6 +133,7 @@ def next_hops(plan: ContactPlan, satellites: int, at: Instant) -> IntArray:
 
 
 def _changes(hops: IntArray, before: IntArray | None, ports: InterfaceNumbers) -> str:
+    """Return the text of a state file: the next hops that differ from `before`, or all if None."""
     changed = np.ones(hops.shape, dtype=bool) if before is None else hops != before
     satellites = len(ports.lasers)
     lines = []
@@ -136,7 +152,10 @@ def _bandwidths(plan: ContactPlan, ports: InterfaceNumbers) -> str:
 
 
 def _fixed_links(plan: ContactPlan, sky: Sky) -> FixedLinks:
-    """The lasers of a plan as fixed ones: while one is off, no path leads over it."""
+    """Return every pair of satellites that has a contact in the plan as a permanent link.
+
+    Hypatia cannot switch a laser off, but the exported routes avoid it while it is off.
+    """
     lasers = plan.b < sky.n_satellites
     pairs = sorted(set(zip(plan.a[lasers].tolist(), plan.b[lasers].tolist(), strict=True)))
     shell = sky.shells[0] if len(sky.shells) == 1 else None
@@ -145,12 +164,14 @@ def _fixed_links(plan: ContactPlan, sky: Sky) -> FixedLinks:
 
 
 def _tles(wiring: FixedLinks, sky: Sky, start: Instant, end: Instant) -> str:
-    """The elements, with the start as their epoch: Hypatia counts time from it."""
+    """Return the text of tles.txt, with `start` as the epoch, because Hypatia counts time
+    from it.
+    """
     satellites = sky.satellites
     if not isinstance(satellites, Sgp4):
         sets = [("Satellite", *lines) for lines in synthesize_tles(sky, start)]
     else:
-        # Hypatia reads the number after the first blank of a name.
+        # Hypatia expects a satellite's number after the first space in its name.
         sets = [
             ("-".join(e.name.split()[:-1]) or "Satellite", *tle_at(e, number, start))
             for number, e in enumerate(satellites.elements, start=1)
@@ -159,9 +180,9 @@ def _tles(wiring: FixedLinks, sky: Sky, start: Instant, end: Instant) -> str:
         apart_km = deviations_km([lines[1:] for lines in sets], sky, at)
         if not apart_km.max() <= DEVIATION_MAX_KM:
             message = (
-                f"Hypatia needs elements of {format_time(start)}, by which "
-                f"{sky.names[apart_km.argmax()]} would be over {DEVIATION_MAX_KM:g} km from its "
-                "place: leave it out, or export a shorter span near the epoch of its elements"
+                f"Hypatia needs elements with the epoch {format_time(start)}, which would put "
+                f"{sky.names[apart_km.argmax()]} over {DEVIATION_MAX_KM:g} km from its true "
+                "position: leave it out, or export a shorter span near the epoch of its elements"
             )
             raise InputError("not-hypatia", message)
     lines = [f"{wiring.planes} {wiring.slots}"]
@@ -184,6 +205,7 @@ def _stations(stations: tuple[GroundStation, ...]) -> Iterator[File]:
 
 
 def _cartesian_m(station: GroundStation) -> tuple[float, float, float]:
+    """Return a station's Earth-fixed position in metres, on the WGS-72 ellipsoid."""
     latitude = math.radians(station.latitude_deg)
     longitude = math.radians(station.longitude_deg)
     height = 1e3 * station.altitude_km
@@ -194,10 +216,11 @@ def _cartesian_m(station: GroundStation) -> tuple[float, float, float]:
 
 
 def _description(sky: Sky, policy: LinkPolicy, at: Instant) -> str:
-    """The maximum lengths of links: those of the policy, or what the highest satellite allows.
+    """Return the text of description.txt, which states the maximum length of each kind of link.
 
-    satgenpy stops at a laser of isls.txt that is longer, so the longest laser of the plan is no
-    limit: under SGP4 the same elements are some kilometres elsewhere.
+    The limits come from the link policy, or else from the line of sight of the highest satellite.
+    The longest laser link in the plan would not be a safe limit: SGP4 places the satellites some
+    kilometres differently, and satgenpy aborts if a link in isls.txt exceeds the limit.
     """
     radii = np.linalg.norm(sky.states(at)[0], axis=1)
     highest = float(np.nanmax(radii[: sky.n_satellites]))

@@ -1,10 +1,13 @@
-"""Reads and writes contact plans of ION, NASA's DTN.
+"""Reads and writes the contact plans of ION, NASA's implementation of delay-tolerant networking.
 
-`a contact START STOP FROM TO BYTES_PER_S [CONFIDENCE]` is one way; `a range START STOP N1 N2
-SECONDS` is both ways when N1 < N2, one way otherwise. The second time is a stop, not a duration.
-Times are `yyyy/mm/dd-hh:mm:ss`, or `+s` after the reference that `@` sets. A link here goes both
-ways, so a contact lasts while both ways and a range are given, at the lower of the two rates. Only
-scheduled contacts count: ION has others, which start at -1 or stop at 0 (ionrc(5)).
+`a contact START STOP FROM TO BYTES_PER_S [CONFIDENCE]` declares a one-way contact. `a range START
+STOP N1 N2 SECONDS` gives the light time, for both directions if N1 < N2 and for one otherwise. STOP
+is a time, not a duration. Times are `yyyy/mm/dd-hh:mm:ss`, or `+s` seconds after the reference time
+that an `@` line sets.
+
+meshd's links are bidirectional, so a contact exists only while both directions and a range are
+given, and it has the lower of the two rates. Only scheduled contacts are read. ION's other kinds,
+which start at -1 or stop at 0, are ignored (see ionrc(5)).
 """
 
 from __future__ import annotations
@@ -30,36 +33,48 @@ from protocols.errors import InputError
 from protocols.types import SECOND, Duration, Instant
 
 LINES_MAX = 2_000_000
+"""Maximum number of lines in an imported contact plan."""
+
 LIGHT_MAX_S = 10_000_000
+"""Largest range that an imported plan may have, in light seconds."""
+
 LINES_NAMED = 5
-"""Lines that a warning names."""
+"""Maximum number of line numbers that one warning lists."""
 
 RANGE_STEP_NS = 60 * SECOND
-"""The length of a range line: a link's light time changes by at most 3 ms in a minute."""
+"""Time that one exported range line covers. A light time changes by at most 3 ms in it."""
 
 RATE_MAX = (1 << 32) - 1
-"""Bytes a second: ION keeps 32 bits of a rate."""
+"""Highest rate that ION can store in its 32 bits, in bytes per second."""
 
 HEAD = (
     f"# ION keeps 32 bits of a rate, so higher ones are written as {RATE_MAX} bytes/s.",
     "# ION reads ranges as whole seconds: those below one are 0 to it.",
     "# meshd --plan reads their fractions, and the comments with the true rate.",
 )
+"""Comment lines at the top of an exported plan, which explain ION's limits on rates and ranges."""
 
 _TRUE_RATE = re.compile(r"# true rate (\d{10,18}) bytes/s\b.*")
-_NO_COMMAND = "no command of ION's"
+"""Pattern of the comment in which `write_ion` records a rate that exceeds `RATE_MAX`."""
+
+_NO_COMMAND = "not an ION command"
+"""Reason for rejecting a line that does not look like any ION command."""
+
 _NAMED = re.compile(r"# node (\d{1,9}): (\S.{0,767})")
+"""Pattern of the comment that gives a node a name, such as `# node 7: London`."""
 
 
 class IonLine(NamedTuple):
-    """A `contact` or `range` line and its number; the value is bytes a second, or light seconds."""
+    """A parsed `contact` or `range` line from ION node `a` to node `b`."""
 
     begin: Instant
     finish: Instant
     a: int
     b: int
     value: float
+    """The rate of a contact in bytes per second, or a range in light seconds."""
     line: int
+    """Line number in the file, counted from 1."""
 
 
 _Table: TypeAlias = dict[tuple[int, int], list[IonLine]]
@@ -67,7 +82,9 @@ _Table: TypeAlias = dict[tuple[int, int], list[IonLine]]
 
 @dataclass(frozen=True, slots=True)
 class ImportedPlan:
-    """A plan that was read, the refused lines with their reasons, and warnings (a line each)."""
+    """An imported contact plan, with the rejected lines and their reasons, and one-line
+    warnings.
+    """
 
     plan: ContactPlan
     refused: tuple[RejectedEntry, ...]
@@ -75,14 +92,20 @@ class ImportedPlan:
 
 
 def read_ion(text: str, reference: Instant) -> ImportedPlan:
-    """The plan of ION's commands.
+    """Parse ION commands into a contact plan. Unusable lines are reported and skipped.
 
     Nodes are named by their numbers, or by comments such as `# node 7: London`, which `write_ion`
-    writes. `+s` counts from `reference` until an `@` line. Raises InputError "empty-plan" when no
-    contact is usable, "bad-line" for an `@` that cannot be read, "plan-too-large".
+    writes.
+
+    Args:
+        reference: The instant from which `+s` times count until an `@` line sets another.
+
+    Raises:
+        InputError: "empty-plan" if no contact is usable, "bad-line" if an `@` line is invalid, or
+            "plan-too-large" if the text has more than `LINES_MAX` lines.
     """
     if text.count("\n") > LINES_MAX:
-        message = f"more than {LINES_MAX:,} lines of contacts: cut the plan to the time in question"
+        message = f"the plan has more than {LINES_MAX:,} lines: trim it to the period that you need"
         raise InputError("plan-too-large", message)
     read = _Commands(reference, reference)
     for number, line in enumerate(plain_blanks(text).split("\n"), start=1):
@@ -95,29 +118,33 @@ def read_ion(text: str, reference: Instant) -> ImportedPlan:
     if not pieces:
         first = next((item for item in refused if item.reason != _NO_COMMAND), None)
         why = f"line {first.line}: {first.reason}" if first else describe(text)
-        raise InputError("empty-plan", f"no contact goes both ways and has a range; {why}")
-    doubts = _uneven(contacts)
+        raise InputError("empty-plan", f"no contact has both directions and a range; {why}")
+    warnings = _uneven(contacts)
     if turned:
         lines = _some([str(row.line) for rows in turned.values() for row in rows])
-        doubts += (
-            f"ranges with the higher node first are one way to ION, both here: lines {lines}",
+        warnings += (
+            "ION applies a range with the higher node first to one direction, "
+            f"but meshd applies it to both: lines {lines}",
         )
-    return ImportedPlan(_plan(pieces, ranges | turned, read.names), tuple(refused), doubts)
+    return ImportedPlan(_plan(pieces, ranges | turned, read.names), tuple(refused), warnings)
 
 
 @dataclass(slots=True)
 class _Commands:
-    """What the lines so far have set and added."""
+    """The state of the ION parser: the contacts, ranges, names and settings read so far."""
 
     now: Instant
+    """The initial reference time, which the command `@ 0` restores."""
     reference: Instant
     true_rate: float = RATE_MAX
+    """The real rate of contacts that are written as `RATE_MAX`, from the latest rate comment."""
     contacts: _Table = field(default_factory=dict)
     ranges: _Table = field(default_factory=dict)
     names: dict[int, str] = field(default_factory=dict)
     refused: list[RejectedEntry] = field(default_factory=list)
 
     def add(self, number: int, line: str) -> None:
+        """Parse one line. An invalid line is added to `refused`, but an invalid `@` line raises."""
         words = line.partition("#")[0].split()
         try:
             if words:
@@ -127,9 +154,9 @@ class _Commands:
             elif rate := _TRUE_RATE.fullmatch(line):
                 self.true_rate = float(rate[1])
         except (InputError, IndexError) as error:
-            reason = error.message if isinstance(error, InputError) else "too few words"
+            reason = error.message if isinstance(error, InputError) else "too few fields"
             if line.startswith("@"):
-                message = f"line {number}: {reason}; the times below count from this line"
+                message = f"line {number}: {reason}; all later relative times count from this line"
                 raise InputError("bad-line", message) from None
             self.refused.append(
                 RejectedEntry(number, " ".join(words[:6])[:100], "bad-line", reason)
@@ -142,33 +169,40 @@ class _Commands:
         elif words[:2] == ["a", "range"]:
             row = _row(words[2:], self.reference, number)
             if row.value > LIGHT_MAX_S:
-                raise InputError("bad-line", f"a range is in light seconds, up to {LIGHT_MAX_S:,}")
+                raise InputError(
+                    "bad-line", f"a range must be at most {LIGHT_MAX_S:,} light seconds"
+                )
             self.ranges.setdefault((row.a, row.b), []).append(row)
         elif words[:2] != ["a", "contact"]:
             _check_other(words)
         elif not _unscheduled(words[2:]):
             row = _row(words[2:], self.reference, number)
             if not row.value:
-                raise InputError("bad-line", "a rate of 0 carries nothing")
+                raise InputError("bad-line", "the rate must be greater than 0")
             row = row._replace(value=self.true_rate) if row.value == RATE_MAX else row
             self.contacts.setdefault((row.a, row.b), []).append(row)
 
 
 def _unscheduled(words: Sequence[str]) -> bool:
-    """Whether a contact registers a node (starts at -1) or may be discovered (stops at 0)."""
+    """Return whether a contact is a registration (start -1) or may be discovered (stop 0)."""
     return words[:1] == ["-1"] or words[1:2] == ["0"]
 
 
 def _check_other(words: Sequence[str]) -> None:
-    """Ignores other commands of ION's, but raises InputError "bad-line" for one that looks like a
-    contact or range, or changes one.
+    """Check that a line other than `a contact` or `a range` is safe to ignore.
+
+    Raises:
+        InputError: "bad-line" if the line looks like a misspelt contact or range, changes or
+            deletes one, or is not an ION command at all.
     """
-    if words[:1] in (["i"], ["l"], ["b"]):  # they print
+    if words[:1] in (["i"], ["l"], ["b"]):  # these commands only print
         return
     if any(nearest(word, ("contact", "range"), 1, likeness=0.7) for word in words[:2]):
         if words[0] in ("c", "d"):
-            raise InputError("bad-line", "changes are not followed: write the plan as it becomes")
-        raise InputError("bad-line", "such lines begin with 'a contact' or 'a range'")
+            raise InputError(
+                "bad-line", "change and delete are not supported: write the final plan"
+            )
+        raise InputError("bad-line", "the line must begin with 'a contact' or 'a range'")
     if len(words[0]) > 1:
         raise InputError("bad-line", _NO_COMMAND)
 
@@ -177,15 +211,15 @@ def _row(words: list[str], reference: Instant, line: int) -> IonLine:
     begin = _instant(words[0], reference)
     finish = _instant(words[1], reference)
     if not (_is_whole(words[2]) and _is_whole(words[3])):
-        raise InputError("bad-line", f"nodes are numbers: {words[2]} {words[3]}")
+        raise InputError("bad-line", f"nodes must be numbers: {words[2]} {words[3]}")
     try:
         value = float(words[4])
     except ValueError:
-        raise InputError("bad-line", f"{words[4]!r} is no number") from None
+        raise InputError("bad-line", f"{words[4]!r} is not a number") from None
     if not (0 <= value < 1e18):
         raise InputError("bad-line", f"{words[4]} is out of range")
     if not begin < finish:
-        raise InputError("bad-line", "it does not stop after it starts (the second time is a stop)")
+        raise InputError("bad-line", "the stop time must be after the start (it is not a duration)")
     return IonLine(begin, finish, int(words[2]), int(words[3]), value, line)
 
 
@@ -195,18 +229,21 @@ def _is_whole(word: str) -> bool:
 
 def _instant(word: str, reference: Instant) -> Instant:
     if word.startswith("+") and _is_whole(word[1:]):
-        return min(reference + int(word[1:]) * SECOND, 1 << 62)  # "for ever" ends in 2116
+        return min(reference + int(word[1:]) * SECOND, 1 << 62)  # huge offsets end in 2116
     try:
         return parse_ccsds_time(word)
     except InputError as error:
         if error.message.startswith("no such"):
             raise InputError("bad-line", f"no such day or time: {word}") from None
-        message = f"{word!r} is no time; write +60 or 2026/06/28-12:00:00"
+        message = f"{word!r} is not a time; write +60 or 2026/06/28-12:00:00"
         raise InputError("bad-line", message) from None
 
 
 def _disjoint(table: _Table, refused: list[RejectedEntry]) -> _Table:
-    """The rows of each pair by time. Of two that overlap the earlier line counts, as in ION."""
+    """Sort each node pair's rows by time, and move overlapping rows to `refused`.
+
+    If two rows overlap, the one that comes first in the file is kept, as in ION.
+    """
     by_time: _Table = {}
     for pair, rows in table.items():
         kept = by_time[pair] = sorted(rows)
@@ -216,7 +253,7 @@ def _disjoint(table: _Table, refused: list[RejectedEntry]) -> _Table:
         for row in rows:
             at = bisect_right(kept, row)
             if any(_overlaps([row], kept[max(0, at - 1) : at + 1])):
-                reason = "it overlaps another line of the same two nodes"
+                reason = "it overlaps another line for the same two nodes"
                 refused.append(RejectedEntry(row.line, f"{row.a} to {row.b}", "bad-line", reason))
             else:
                 kept.insert(at, row)
@@ -224,7 +261,11 @@ def _disjoint(table: _Table, refused: list[RejectedEntry]) -> _Table:
 
 
 def _usable(contacts: _Table, ranges: _Table, refused: list[RejectedEntry]) -> Iterator[IonLine]:
-    """For every pair a < b the times when both ways and a range are given; the lower rate."""
+    """Yield the intervals in which a pair of nodes has a contact in both directions and a range.
+
+    Each interval gets the lower of the two rates. Contact lines that contribute to no interval are
+    added to `refused`.
+    """
     for a, b in sorted({(min(pair), max(pair)) for pair in contacts if pair[0] != pair[1]}):
         there = contacts.get((a, b), [])
         back = contacts.get((b, a), [])
@@ -242,14 +283,14 @@ def _usable(contacts: _Table, ranges: _Table, refused: list[RejectedEntry]) -> I
                 lacks = (
                     f"a range {a} {b}" if row in paired else f"a contact from {row.b} to {row.a}"
                 )
-                reason = f"links go both ways at once: there is no time with {lacks}"
+                reason = f"links need both directions and a range, but this never overlaps {lacks}"
                 refused.append(
                     RejectedEntry(row.line, f"contacts of {a} and {b}", "one-way", reason)
                 )
 
 
 def _uneven(contacts: _Table) -> tuple[str, ...]:
-    """A warning for links whose two ways have different rates, with their lines."""
+    """Return one warning that lists the links whose directions differ in rate, or () if none."""
     lines = [
         f"{row.line} and {back.line}"
         for (a, b), rows in contacts.items()
@@ -259,16 +300,17 @@ def _uneven(contacts: _Table) -> tuple[str, ...]:
     ]
     if not lines:
         return ()
-    return (f"a link has one rate here, the lower of its two ways: lines {_some(lines)} differ",)
+    return (f"a link's two directions differ in rate, so the lower is used: lines {_some(lines)}",)
 
 
 def _some(lines: list[str]) -> str:
+    """Join the first `LINES_NAMED` line numbers for a warning, and count the remaining ones."""
     more = f" and {len(lines) - LINES_NAMED} more" if len(lines) > LINES_NAMED else ""
     return ", ".join(lines[:LINES_NAMED]) + more
 
 
 def _overlaps(left: list[IonLine], right: list[IonLine]) -> Iterator[tuple[IonLine, IonLine]]:
-    """The rows that share some time, of two lists that are each in order and disjoint."""
+    """Yield the pairs of rows that overlap in time. Each list must be sorted and disjoint."""
     i = j = 0
     while i < len(left) and j < len(right):
         row = left[i]
@@ -279,6 +321,7 @@ def _overlaps(left: list[IonLine], right: list[IonLine]) -> Iterator[tuple[IonLi
 
 
 def _common(row: IonLine, other: IonLine, value: float) -> IonLine:
+    """Return the time that two rows have in common, as a row with the given value."""
     begin = max(row.begin, other.begin)
     finish = min(row.finish, other.finish)
     return IonLine(begin, finish, row.a, row.b, value, row.line)
@@ -297,7 +340,10 @@ def _plan(pieces: Sequence[IonLine], ranges: _Table, names: Mapping[int, str]) -
     }
 
     def light_time_ns(a: int, b: int, at: Instant) -> Duration:
-        """By the range line of an instant, or the last before it; of this way alone, or of both."""
+        """Return the light time from the last range line that begins at or before `at`.
+
+        A range for this direction takes precedence over one that applies to both.
+        """
         begins, values = light.get((a, b)) or light[min(a, b), max(a, b)]
         return values[max(0, bisect_right(begins, at) - 1)]
 
@@ -319,10 +365,11 @@ def _plan(pieces: Sequence[IonLine], ranges: _Table, names: Mapping[int, str]) -
 
 
 def write_ion(plan: ContactPlan) -> Iterator[str]:
-    """A plan as ION's commands, line by line; site s is node s + 1.
+    """Yield the lines of a contact plan as ION commands. Site `s` becomes node `s + 1`.
 
-    ION counts whole seconds, so contacts begin up to one later and finish up to one earlier than
-    they do. A range line has the light time of its middle, and with orbits holds for a minute.
+    ION counts whole seconds, so each contact is shortened by up to a second at both ends. A range
+    line states the light time at its midpoint. If the plan has orbits, each range line covers at
+    most one minute.
     """
     reference = plan.start // SECOND * SECOND
     yield f"# meshd {plan.digest}"
@@ -350,5 +397,5 @@ def write_ion(plan: ContactPlan) -> Iterator[str]:
 
 
 def _written(at: Instant) -> str:
-    """`2026/06/28-12:00:00`."""
+    """Format an instant as an ION timestamp, such as `2026/06/28-12:00:00`."""
     return format_time(at)[:19].replace("-", "/").replace("T", "-")

@@ -1,7 +1,8 @@
-"""Makes two-line elements of a given epoch: from others, or for a preset, which has none.
+"""Creates two-line element sets (TLEs) for a given epoch, from other elements or from a preset.
 
-SGP4 places a preset's satellites within 17 km of their positions here, mostly ahead or behind: it
-adds the short-period terms of J2, which circles leave out. The difference does not grow.
+A preset has ideal circular orbits and no elements. SGP4 places its satellites within 17 km of their
+positions in meshd, mostly along the track, because it adds the short-period J2 terms that circular
+orbits leave out. The difference does not grow over time.
 """
 
 from __future__ import annotations
@@ -23,20 +24,22 @@ from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, SECOND, Instant
 
 SATELLITES_MAX = 99_999
-"""Their numbers have five digits."""
+"""Maximum number of satellites in a set of TLEs, whose catalogue numbers have five digits."""
 
 _ROUNDS = 5
-"""Rounds of the search for a mean motion; each gains three digits."""
+"""Number of fixed-point iterations that fit a mean motion. Each gains three digits."""
 
 
 def synthesize_tles(sky: Sky, at: Instant) -> list[tuple[str, str]]:
-    """The two lines of every satellite, with an instant as their epoch.
+    """Return a TLE with the epoch `at` for every satellite, treating its orbit as circular.
 
-    Raises InputError "too-many" beyond SATELLITES_MAX.
+    Raises:
+        InputError: "too-many" if there are more than `SATELLITES_MAX` satellites.
     """
     count = sky.n_satellites
     if count > SATELLITES_MAX:
-        raise InputError("too-many", f"two-line elements number {SATELLITES_MAX} satellites")
+        message = f"two-line elements can number at most {SATELLITES_MAX:,} satellites"
+        raise InputError("too-many", message)
     positions, velocities = sky.states(at)
     inclination, node, latitude = _angles(positions[:count], velocities[:count])
     rates = sky.satellites.mean_motions_rad_s()
@@ -54,7 +57,11 @@ def synthesize_tles(sky: Sky, at: Instant) -> list[tuple[str, str]]:
 
 
 def tle_at(e: Elements, number: int, at: Instant) -> tuple[str, str]:
-    """The mean elements that SGP4 has carried to an instant, as a set of that epoch."""
+    """Propagate mean elements to `at` with SGP4, and return them as a TLE with that epoch.
+
+    If the elements came from a TLE with that epoch, its original lines are returned. Otherwise the
+    new TLE gets `number` as its catalogue number.
+    """
     if e.epoch == at and e.line1:
         return e.line1, e.line2
     record = satrec(e)
@@ -74,18 +81,22 @@ def tle_at(e: Elements, number: int, at: Instant) -> tuple[str, str]:
 
 
 def deviations_km(tles: Sequence[tuple[str, str]], sky: Sky, at: Instant) -> FloatArray:
-    """How far SGP4 puts each satellite from its place in the sky; NaN where either has none."""
+    """Return the distance between each TLE's SGP4 position and that satellite's position in `sky`.
+
+    The distance is NaN if either position is undefined at `at`.
+    """
     flown = np.array([Satrec.twoline2rv(*lines).sgp4(*julian_date(at))[1] for lines in tles])
     return np.asarray(np.linalg.norm(flown - sky.states(at)[0][: len(tles)], axis=1))
 
 
 def _epoch(at: Instant) -> str:
+    """Format an instant as a TLE epoch: a two-digit year and the fractional day of the year."""
     year = int(format_time(at)[:4])
     return f"{year % 100:02d}{1 + (at - calendar_instant(year, 1, 1)) / (24 * HOUR):012.8f}"
 
 
 def _angles(positions: FloatArray, velocities: FloatArray) -> tuple[FloatArray, ...]:
-    """Inclination, node and argument of latitude of circular orbits, in radians."""
+    """Return the inclination, ascending node and argument of latitude of each orbit, in radians."""
     normal = np.cross(positions, velocities)
     normal /= np.linalg.norm(normal, axis=1, keepdims=True)
     node = np.arctan2(normal[:, 0], -normal[:, 1])
@@ -96,7 +107,7 @@ def _angles(positions: FloatArray, velocities: FloatArray) -> tuple[FloatArray, 
 
 
 def _mean_motion(latitude_rate_rad_s: float, inclination: float) -> float:
-    """The mean motion (rad/min) for which SGP4 gives this rate of the argument of latitude."""
+    """Return the mean motion (rad/min) at which SGP4's argument of latitude has the given rate."""
     target = latitude_rate_rad_s * MINUTE / SECOND
     motion = target
     for _ in range(_ROUNDS):

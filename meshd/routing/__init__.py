@@ -1,9 +1,9 @@
-"""Routes over the contact plan: which way a packet goes, and when it arrives.
+"""Contact graph routing (CGR): which path a packet takes, and when it arrives.
 
-Start with `router.py`: the machine that follows a node's events and answers with next hops. It
-searches with `earliest_arrival.py`, which waits for contacts. What people ask, the best path at an
-instant (`shortest_path.py`) or over time (`timeline.py`), is answered by `query.py`. The searches
-themselves are compiled: `meshd/kernels`.
+Start with `router.py`, the state machine that follows a node's events and chooses next hops. It
+uses the earliest-arrival search in `earliest_arrival.py`, whose routes may wait for future
+contacts. `query.py` answers users' queries for the best path at one instant (`shortest_path.py`) or
+over a period (`timeline.py`). The compiled search loops are in `meshd/kernels`.
 """
 
 from meshd.routing.answer import (

@@ -1,7 +1,8 @@
-"""A route or contacts in names and milliseconds: what people and the API are shown.
+"""Routes and contacts as the command line and the API show them, with names and milliseconds.
 
-`route_answer` has the best route of a plan at an instant, `plan_links` its contacts; `plan_route`
-makes the plan from a sky first.
+`route_answer` finds the best route in a contact plan at one instant, and `plan_links` lists the
+plan's contacts. `plan_route` and `predict_links` do the same for a constellation, building the plan
+first.
 """
 
 from __future__ import annotations
@@ -36,18 +37,18 @@ from protocols.types import (
 )
 
 ROUTE_WINDOW_NS = 5 * MINUTE
-"""How far ahead the end of a route is searched for."""
+"""How far ahead to search for the moment at which a route stops being the best."""
 
 LINKS_NS = 20 * MINUTE
-"""Contacts are listed for so long by default: a daemon's plan reaches at least so far."""
+"""Default period for which contacts are listed. A daemon's plan reaches at least this far."""
 
 CHUNK_SITE_HOURS = 40_000
-"""The contacts of one site are predicted in plans of this size: some 400 MB."""
+"""Size, in sites times hours, of each plan that `predict_links` builds: about 400 MB."""
 
 
 @dataclass(frozen=True, slots=True)
 class RouteLeg:
-    """One link of a route, with its length at the instant of the route."""
+    """One link of a route, with its length and light time at the moment it is used."""
 
     from_: str
     to: str
@@ -57,23 +58,25 @@ class RouteLeg:
 
 @dataclass(frozen=True, slots=True)
 class RouteAnswer:
-    """A route between two sites at an instant, in names and milliseconds.
-
-    `path` has both ends; `hops` counts its links. `valid_until` is ISO, or None when the path
-    outlives the window searched. `great_circle_rtt_ms` is the round trip of light in vacuum over
-    the ground between the points below the two ends.
-    """
+    """A route between two sites at one instant, in site names and milliseconds."""
 
     from_: str
     to: str
     at: str
     one_way_ms: float
     rtt_ms: float
+    """Round-trip time, or NaN if no return route exists."""
     hops: int
+    """Number of links in the path."""
     path: tuple[str, ...]
+    """Names of the sites on the path, including both ends."""
     legs: tuple[RouteLeg, ...]
     valid_until: str | None
+    """ISO time at which the best path changes, or None if it outlasts the period searched."""
     great_circle_rtt_ms: float
+    """Round-trip time of light in a vacuum along the Earth's surface, between the points below the
+    two ends. NaN if the plan has no positions.
+    """
 
 
 def plan_route(
@@ -83,9 +86,13 @@ def plan_route(
     target_name: str,
     at: Instant,
 ) -> RouteAnswer | None:
-    """The route between two named sites at an instant, from the sky alone; None if there is none.
+    """Build a contact plan for a constellation and return the best route between two named sites.
 
-    Raises NotFound "unknown-site".
+    Returns:
+        The route with the least delay at `at`, or None if the sites are not connected then.
+
+    Raises:
+        NotFound: "unknown-site" if no site has one of the names.
     """
     source = sky.index_of(source_name)
     target = sky.index_of(target_name)
@@ -101,7 +108,13 @@ def route_answer(
     horizon: Duration = ROUTE_WINDOW_NS,
     objective: Objective = DELAY,
 ) -> RouteAnswer | None:
-    """The route between two sites of a plan at an instant of its window; None if there is none."""
+    """Return the best route over the links that are open at `at`, or None if there is none.
+
+    Args:
+        at: An instant inside the plan's window.
+        horizon: How far ahead to search for the next change of path.
+        objective: The cost that the route minimises.
+    """
     route = snapshot_route(plan, source, target, at, objective)
     if route is None:
         return None
@@ -121,7 +134,10 @@ def route_answer(
 
 
 def waiting_route(plan: ContactPlan, source: int, target: int, at: Instant) -> RouteAnswer | None:
-    """The route of the earliest arrival, which may wait for contacts. It holds for `at` alone."""
+    """Return the earliest-arrival route, which may wait for contacts, or None if there is none.
+
+    The route is valid only for a departure at `at`.
+    """
     hops = earliest_arrival(plan, source, at, target=target).path(target)
     if not hops:
         return None
@@ -134,7 +150,11 @@ def waiting_route(plan: ContactPlan, source: int, target: int, at: Instant) -> R
 def route_of_hops(
     plan: ContactPlan, source: int, at: Instant, hops: Sequence[ArrivalHop], back: Instant | None
 ) -> RouteAnswer:
-    """The way of one packet, whose answer is `back` at that instant."""
+    """Describe the hops of one packet, which leaves `source` at `at`, as a route.
+
+    Args:
+        back: The instant at which a reply would reach `source`, or None if it never would.
+    """
     path = (source, *(hop.node for hop in hops))
     target = path[-1]
     arrive = hops[-1].arrive if hops else at
@@ -158,12 +178,16 @@ def _leg(plan: ContactPlan, a: int, b: int, at: Instant) -> RouteLeg:
 
 
 def _range_km(plan: ContactPlan, a: int, b: int, at: Instant) -> float:
-    # From light time, to 0.3 m: a plan of given contacts has no positions.
+    # Derived from the light time (accurate to 0.3 m), because an imported plan has no positions.
     return plan.light_time_ns(a, b, at) / SECOND * SPEED_OF_LIGHT_KM_S
 
 
 def great_circle_rtt_ms(plan: ContactPlan, source: int, target: int, at: Instant) -> float:
-    """The round trip of light over the ground between two sites; NaN without positions."""
+    """Return the round-trip time of light along the great circle between two sites.
+
+    The distance is measured on the Earth's surface, between the points below the sites. The result
+    is NaN if the plan has no positions.
+    """
     if plan.trajectory is None:
         return math.nan
     a, b = (np.array(plan.trajectory.position_km(site, at)) for site in (source, target))
@@ -173,7 +197,7 @@ def great_circle_rtt_ms(plan: ContactPlan, source: int, target: int, at: Instant
 
 
 def route_json(answer: RouteAnswer) -> dict[str, Any]:
-    """A route in the keys of the API."""
+    """Convert a route to the JSON object that the API returns."""
     return {
         "from": answer.from_,
         "to": answer.to,
@@ -197,13 +221,17 @@ def route_json(answer: RouteAnswer) -> dict[str, Any]:
 
 
 def rounded(value: float | None) -> float | None:
-    """A number with the six decimals that the API shows; None for NaN, which JSON lacks."""
+    """Round to the six decimals that the API shows. NaN, which JSON lacks, becomes None."""
     return None if value is None or math.isnan(value) else round(value, 6)
 
 
 @dataclass(frozen=True, slots=True)
 class LinkAnswer:
-    """One predicted contact: [begin, finish) in ISO, and its length (km) at begin and at finish."""
+    """One predicted contact between the sites `a` and `b`.
+
+    The contact is open during [begin, finish), both ISO times. The two ranges are the length of the
+    link at those times.
+    """
 
     a: str
     b: str
@@ -216,6 +244,10 @@ class LinkAnswer:
 
 
 def link_json(row: LinkAnswer, name: str, now: str) -> dict[str, Any]:
+    """Convert a contact of the site `name` to the API's JSON object, as of the ISO time `now`.
+
+    The keys "node" and "up" are None, because only a daemon knows their values.
+    """
     return {
         "peer": row.b if row.a == name else row.a,
         "node": None,
@@ -230,11 +262,15 @@ def link_json(row: LinkAnswer, name: str, now: str) -> dict[str, Any]:
 
 
 def links_span(text: str | None) -> Duration:
-    """How long to predict contacts for. Raises InputError "bad-duration"."""
+    """Parse the period for which to list contacts, such as `2h`. The default is `LINKS_NS`.
+
+    Raises:
+        InputError: "bad-duration" if the text is invalid, or the period is zero or too long.
+    """
     length = parse_duration(text) if text else LINKS_NS
     if not 0 < length <= SPAN_MAX_NS:
         raise InputError(
-            "bad-duration", f"contacts are predicted for up to {SPAN_MAX_NS // DAY}d at a time"
+            "bad-duration", f"the period must be longer than 0 and at most {SPAN_MAX_NS // DAY}d"
         )
     return length
 
@@ -242,9 +278,13 @@ def links_span(text: str | None) -> Duration:
 def plan_links(
     plan: ContactPlan, node_name: str | None, start: Instant, end: Instant
 ) -> list[LinkAnswer]:
-    """The contacts of one named site of a plan, or of all, that overlap [start, end).
+    """List the contacts that overlap [start, end), sorted by start time and then by site.
 
-    In order of begin, then of sites. Raises NotFound "unknown-site".
+    Args:
+        node_name: The site whose contacts to list, or None for all sites.
+
+    Raises:
+        NotFound: "unknown-site" if no site has this name.
     """
     site = None if node_name is None else plan.index_of(node_name)
     return [
@@ -270,7 +310,14 @@ def predict_links(
     span: tuple[Instant, Instant],
     advance: Callable[[float], None],
 ) -> list[LinkAnswer]:
-    """`plan_links` of a span of any length, in the memory of a short one."""
+    """List the contacts of the site `name` over a span of any length, in bounded memory.
+
+    The span is planned in chunks of 1 to 24 hours. A contact that crosses a chunk boundary is
+    joined into one row.
+
+    Args:
+        advance: Called after each chunk with the fraction of the span that is done.
+    """
     start, end = span
     lasers = sky.kinds[sky.index_of(name)] == "satellite"
     step = max(1, min(24, CHUNK_SITE_HOURS // sky.n_sites)) * HOUR
@@ -288,5 +335,6 @@ def predict_links(
 
 
 def _joined(first: LinkAnswer, then: LinkAnswer) -> LinkAnswer:
+    """Merge the two parts of a contact that a chunk boundary has split."""
     length = round(first.duration_s + then.duration_s, 9)
     return replace(then, begin=first.begin, range_begin_km=first.range_begin_km, duration_s=length)

@@ -1,8 +1,9 @@
-"""Several paths that share no satellite, or no link: if one fails, the others stay.
+"""Node-disjoint or link-disjoint paths, so that one failure breaks at most one of them.
 
-The k paths together cost least of all such sets: minimum-cost flow by successive shortest paths
-with potentials (Suurballe 1974; Ahuja, Magnanti and Orlin, Network Flows, 9.7). The best single
-path need not be among them: where two detours are cheaper together, they are taken.
+The k paths have the lowest total cost of all such sets. They are found as a minimum-cost flow, by
+successive shortest paths with potentials (Suurballe 1974; Ahuja, Magnanti and Orlin, Network Flows,
+9.7). The best single path need not be among them, because two detours can be cheaper in total than
+any pair that includes it.
 """
 
 from __future__ import annotations
@@ -16,8 +17,10 @@ from protocols.errors import InputError
 from protocols.types import Instant
 
 Apart: TypeAlias = Literal["nodes", "links"]
+"""The kind of element that disjoint paths must not share: relay satellites or links."""
 
 ALTERNATIVES_MAX = 64
+"""Maximum number of disjoint paths in one query."""
 
 
 def disjoint_routes(
@@ -28,12 +31,19 @@ def disjoint_routes(
     apart: Apart = "nodes",
     objective: Objective = DELAY,
 ) -> list[SnapshotRoute]:
-    """Up to `k` routes that share nothing but their ends, cheapest first; fewer where no more are.
+    """Return up to `k` disjoint routes over the links that are open at `at`, cheapest first.
 
-    Raises InputError "bad-count" unless k is 1 to 64 and the ends are two.
+    Fewer routes are returned if `k` do not exist.
+
+    Args:
+        ends: The source and target sites.
+        apart: "nodes" if the routes may share no relay, "links" if they may share no link.
+
+    Raises:
+        InputError: "bad-count" if `k` is not between 1 and 64, or both ends are the same site.
     """
     if not 1 <= k <= ALTERNATIVES_MAX or ends[0] == ends[1]:
-        message = f"1 to {ALTERNATIVES_MAX} alternatives can be had, between two sites"
+        message = f"--k must be between 1 and {ALTERNATIVES_MAX}, and the two sites must differ"
         raise InputError("bad-count", message)
     flow = _Flow(2 * plan.n_sites)
     _add_links(flow, plan, ends, at, apart, objective)
@@ -56,7 +66,11 @@ def _add_links(
     apart: Apart,
     objective: Objective,
 ) -> None:
-    """Sites as pairs of vertices, in (2 s) and out (2 s + 1); links from out to in."""
+    """Add the sites and the open links to the flow network, using vertex splitting.
+
+    Site `s` becomes an entry vertex `2s` and an exit vertex `2s + 1`. The capacity of the arc
+    between them limits how many paths may cross the site. Each link leads from an exit to an entry.
+    """
     for site, kind in enumerate(plan.kinds):
         if kind == "satellite" and site not in ends:
             flow.add(2 * site, 2 * site + 1, 0, 1 if apart == "nodes" else ALTERNATIVES_MAX)
@@ -70,7 +84,7 @@ def _add_links(
 
 
 class _Flow:
-    """A network of arcs with capacity and cost; arc `n ^ 1` is the reverse of arc `n`."""
+    """The residual network of a minimum-cost flow. Arc `n ^ 1` is the reverse of arc `n`."""
 
     def __init__(self, vertices: int) -> None:
         self.out: list[list[int]] = [[] for _ in range(vertices)]
@@ -88,7 +102,7 @@ class _Flow:
         self.capacity += (capacity, 0)
 
     def augment(self, source: int, target: int) -> bool:
-        """Send one more unit along the cheapest path; False when there is none."""
+        """Send one more unit of flow along the cheapest path. Return False if no path is left."""
         distances = {source: 0}
         arc_to: dict[int, int] = {}
         settled: set[int] = set()
@@ -111,7 +125,7 @@ class _Flow:
                     heappush(heap, (distance + reduced, head))
         if target not in settled:
             return False
-        # Vertices beyond the target's distance count as at it.
+        # The search stopped at the target, so the distances of farther vertices are capped there.
         farthest = distances[target]
         for vertex, base in enumerate(self.potential):
             self.potential[vertex] = base + min(distances.get(vertex, farthest), farthest)
@@ -124,7 +138,7 @@ class _Flow:
         return True
 
     def paths(self, source: int, target: int) -> list[tuple[int, ...]]:
-        """The paths of the units sent, as sites; takes the flow away."""
+        """Decompose the flow into paths of sites, one per unit. This consumes the flow."""
         paths: list[tuple[int, ...]] = []
         while True:
             vertex = source

@@ -1,12 +1,13 @@
-"""The earliest arrival over a contact plan: exact, with waiting, at the light time of the moment.
+"""Earliest-arrival Dijkstra over a contact plan, as in contact graph routing (CCSDS 734.3-B-1).
 
-`earliest_arrival` searches from a source to all sites and `earliest_arrival_at` to one target; both
-make an `ArrivalTree`. It is the search of contact graph routing (CCSDS 734.3-B-1), label-setting
-like Dijkstra's.
+A route may wait at a site for a future contact, and each hop takes the light time at the moment of
+its departure. `earliest_arrival` searches from a source to all sites. `earliest_arrival_at` uses A*
+to search for one target. Both return an `ArrivalTree`.
 
-Light time changes by at most 2 v/c = 5e-5 s/s, so over one contact a later departure arrives later
-(FIFO). A larger transfer needs a contact that lasts long enough for it: of all such contacts of a
-pair the best is taken, which again is no earlier for a later departure. So setting labels is exact.
+Dijkstra's algorithm is exact here because links have the FIFO property: leaving later never means
+arriving earlier. Light time changes by at most 2 v/c = 5e-5 s/s, so this holds within one contact.
+A large transfer needs a contact that lasts long enough. The search takes the best of all such
+contacts between two sites, which preserves the property.
 """
 
 from __future__ import annotations
@@ -38,67 +39,81 @@ from meshd.routing.overlay import EMPTY, Overlay
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant
 
 TICK_NS = 10 * SECOND
-"""Lower bounds for a search to one target hold for departures in one tick."""
+"""Length of a tick, the period in which all departures share one set of A* lower bounds."""
 
 REST_NS = 2 * SECOND
-"""A path may end so long after the tick of its departure: light around the Earth takes less."""
+"""Time after the end of a tick for which its A* bounds still hold, so that a path that starts late
+in the tick can finish. Light circles the Earth in less.
+"""
 
 HALF_NS = (TICK_NS + REST_NS) // 2
+"""Half of the period for which the A* bounds of one tick hold."""
+
 GRAVITY_KM_S2 = 0.02
-"""Two satellites' accelerations towards each other add up to less (9.8 m/s2 each at the ground)."""
+"""Upper bound on the relative acceleration of two satellites (9.8 m/s2 each at ground level)."""
 
 BOUNDS_MAX = 12
-"""Ticks whose bounds a plan caches: searches begin now, and when an answer may leave, which is some
-twenty seconds ahead, and over a minute where computers are slow.
+"""Maximum number of ticks whose A* bounds are cached per plan.
+
+Searches start both at the present and at the time when a reply may leave. That is about twenty
+seconds ahead, or more than a minute on slow computers.
 """
 
 PLAIN_VERTICES_MAX = 8
-"""Larger meshes without a plan are searched by the kernel, where a process has loaded any."""
+"""Size of the largest mesh without a contact plan that is always searched in plain Python.
+
+Larger meshes use the compiled kernel, provided that the process has already loaded Numba.
+"""
 
 SEARCHES_MAX = 64
+"""Maximum number of searches over standing links that are cached per overlay."""
 
 TARGETS_MAX = 512
-"""Targets whose bounds are cached for a tick."""
+"""Maximum number of targets whose A* lower bounds are cached per tick."""
 
 
 class ArrivalHop(NamedTuple):
-    """One link of a path: to `node`, leaving the node before at `depart`, there at `arrive`."""
+    """One hop of a path: it leaves the previous vertex at `depart` and reaches `node` at
+    `arrive`.
+    """
 
     node: int
     depart: Instant
     arrive: Instant
     standing: bool
+    """True if the hop uses a standing (always open) link instead of a planned contact."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ArrivalTree:
-    """Earliest arrivals from one source; vertices are sites of the plan, then standing ones.
+    """The result of an earliest-arrival search: the fastest path from one source to each vertex.
 
-    A search that stopped at its target has the vertices settled by then; for others every answer is
-    None or empty, as out of reach.
+    The vertices are the sites of the plan, followed by the nodes that have only standing links. A
+    search that stopped at its target knows only the vertices that it had settled by then, and
+    reports all others as unreachable.
     """
 
     source: int
     start: Instant
     vertices: int
     station: SiteArray = field(repr=False)
-    """By site: its number among the ground stations, or -1."""
+    """Index of each site among the ground stations, or -1 for a satellite."""
     labels: ArrivalLabels = field(repr=False)
     _first_hops: dict[int, ArrivalHop] = field(default_factory=dict, init=False, repr=False)
-    """Those that were asked for: a router asks for the same with every packet."""
+    """Cache for `first_hop`, because a router asks for the same vertex with every packet."""
 
     def arrival(self, vertex: int) -> Instant | None:
-        """When a transfer that may leave the source at `start` is there with its last bit."""
+        """Return when the last bit of the transfer reaches `vertex`, or None if it never does."""
         state = self.state(vertex)
         return None if state is None else int(self.labels.when[state])
 
     def hops(self, vertex: int) -> int | None:
-        """The number of links on the path; 0 for the source."""
+        """Return the number of links to `vertex`: 0 for the source, None if it is unreachable."""
         state = self.state(vertex)
         return None if state is None else int(self.labels.hops[state])
 
     def first_hop(self, vertex: int) -> ArrivalHop | None:
-        """The first link of the path; None for the source and out of reach."""
+        """Return the first hop towards `vertex`, or None if it is the source or unreachable."""
         if (known := self._first_hops.get(vertex)) is not None:
             return known
         state = self.state(vertex)
@@ -111,7 +126,7 @@ class ArrivalTree:
         return hop
 
     def path(self, vertex: int) -> tuple[ArrivalHop, ...]:
-        """The links of the path in order; empty for the source and out of reach."""
+        """Return the hops to `vertex` in order, or () if it is the source or unreachable."""
         state = self.state(vertex)
         hops = []
         while state is not None and state != self.source:
@@ -120,11 +135,11 @@ class ArrivalTree:
         return tuple(reversed(hops))
 
     def reached(self) -> tuple[int, ...]:
-        """The vertices with an arrival, in order of index."""
+        """Return the reachable vertices in ascending order."""
         return tuple(np.flatnonzero(self.arrivals() != FAR).tolist())
 
     def arrivals(self) -> IntArray:
-        """The arrival at every vertex; FAR out of reach."""
+        """Return the arrival time at every vertex, with `FAR` for unreachable ones."""
         when = self.labels.when[: self.vertices].copy()
         stations = np.flatnonzero(self.station >= 0)
         over_contacts = self.labels.when[self.vertices :]
@@ -132,7 +147,11 @@ class ArrivalTree:
         return when
 
     def state(self, vertex: int) -> int | None:
-        """The state in which a vertex is reached first; None out of reach."""
+        """Return the index in `labels` of the earliest arrival at `vertex`, or None if unreachable.
+
+        A ground station has a second search state for arrivals over a planned contact, because from
+        there a path may continue only over a standing link.
+        """
         when = self.labels.when
         hops = self.labels.hops
         if not 0 <= vertex < self.vertices:
@@ -145,7 +164,7 @@ class ArrivalTree:
         return None if when[state] == FAR else state
 
     def last_hop(self, state: int) -> ArrivalHop:
-        """The last link on the path to a state."""
+        """Return the last hop of the path to a search state, which is an index into `labels`."""
         vertex = state
         labels = self.labels
         if state >= self.vertices:
@@ -163,14 +182,19 @@ def earliest_arrival(
     target: int | None = None,
     size_bytes: int = 0,
 ) -> ArrivalTree:
-    """The earliest arrivals from `source`, leaving at `start` or later.
+    """Find the earliest arrival at every vertex for data that is ready at `source` at `start`.
 
-    A hop departs at max(now, contact.begin), before contact.finish, and takes the light time of its
-    departure. A transfer of `size_bytes` occupies each contact for as long as its rate requires,
-    which must end before the contact does, and is forwarded only when it is there whole. Standing
-    links have no known rate and take their delay alone. Satellites relay. A ground station relays
-    only from or to a standing link. Ties go to fewer hops, then to the lower vertex. Without a plan
-    only standing links exist. With a `target` the search stops when that is settled.
+    A hop departs as soon as the data is ready and the contact is open, and takes the light time at
+    its departure. Satellites relay. A ground station relays only from or to a standing link. Ties
+    go to the path with fewer hops, then to the lower vertex.
+
+    Args:
+        plan: The contact plan, or None if only standing links exist.
+        overlay: Absent sites, dead links and standing links.
+        target: If given, the search stops as soon as this vertex is settled.
+        size_bytes: Size of the transfer. Each relay receives all of it before forwarding (store and
+            forward), and its transmission must end before the contact does. Standing links have no
+            known rate, so they add only their delay.
     """
     goal = NOBODY if target is None else target
     corrections = overlay.columns(max(plan.n_sites if plan else 0, source + 1, goal + 1))
@@ -189,7 +213,11 @@ def earliest_arrival(
 
 
 def _over_standing_links(overlay: Overlay, query: ArrivalQuery, vertices: int) -> ArrivalTree:
-    """Paths do not depend on time: a search is kept as long as its overlay, and needs no kernel."""
+    """Search a mesh that has only standing links, in plain Python.
+
+    Such paths do not depend on time, so the search is cached in the overlay and its times are
+    shifted to the query's start.
+    """
     key = query.source, vertices
     labels = overlay.searches.get(key)
     if labels is None:
@@ -212,11 +240,12 @@ def earliest_arrival_at(
     target: int,
     size_bytes: int = 0,
 ) -> ArrivalTree:
-    """As `earliest_arrival` with this target, but the tree has the target's path alone.
+    """Find the earliest arrival at one target, like `earliest_arrival` but faster.
 
-    A* settles a few sites beside the path instead of all. It needs lower bounds: there are none
-    with standing links, whose delay may be less than light takes, nor for paths that wait beyond
-    the tick. Then the search goes to all sites.
+    Only the target's path in the returned tree is meaningful. The search uses A*, which settles few
+    sites off that path, but needs lower bounds on the remaining time. There are none for standing
+    links, whose delay may be less than the light time, or for paths that wait beyond the current
+    ten-second tick. In those cases it falls back to Dijkstra's algorithm.
     """
     if plan is not None and not overlay.standing and max(source, target) < plan.n_sites:
         bounds = arrival_bounds_at(plan, start)
@@ -228,12 +257,12 @@ def earliest_arrival_at(
 
 
 def search_to(bounds: ArrivalBounds, overlay: Overlay, query: ArrivalQuery) -> ArrivalTree | None:
-    """The path to the target of a query within the tick; None where there is none.
+    """Run A* to the query's target. Return None if no path arrives while the bounds hold.
 
-    Its answer is that of the search to all sites, ties included. Labels are the same, since a bound
-    never falls by more than a hop takes. Of two paths to a site with one label, the one by the
-    predecessor that the other search settles first is kept. And the search ends when no open state
-    could reach the target as early.
+    The result equals that of the full Dijkstra search, including ties. The labels are the same
+    because the heuristic is consistent: a bound never drops by more than the hop takes. If two
+    paths reach a site with equal labels, A* keeps the predecessor that Dijkstra would settle first.
+    It stops only when no open state could reach the target equally early.
     """
     n_sites = bounds.graph.station.size
     corrections = overlay.columns(n_sites)
@@ -245,29 +274,37 @@ def search_to(bounds: ArrivalBounds, overlay: Overlay, query: ArrivalQuery) -> A
 
 
 def transmission_ns(size_bytes: int, rate_bps: float) -> Duration:
-    """How long a transfer occupies a contact, rounded up."""
+    """Return the time needed to send `size_bytes` at `rate_bps`, rounded up."""
     return math.ceil(size_bytes * 8 / rate_bps * SECOND) if size_bytes > 0 else 0
 
 
 # --- lower bounds for a search to one target ---
 #
-# Bounds follow from the plan alone, so all nodes of a process share them. What a node knows besides
-# (links down, sites absent) only lengthens paths, so they hold for it too.
+# The bounds depend only on the plan, so all nodes in a process share them. Dead links and absent
+# sites can only make paths longer, so the bounds also hold under a node's overlay.
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class ArrivalBounds:
-    """The contacts that are open at some time of a tick, with the least light time of each."""
+    """The contacts that are open at some time in one tick, with lower bounds for A* searches.
+
+    The bounds hold during [start, end), which is the tick plus `REST_NS`.
+    """
 
     start: Instant
     end: Instant
     graph: ContactMultigraph
     least: Snapshot
-    """The same arcs, as if all were open at once, with lower bounds of their light times."""
+    """A static graph in which all these contacts are open at once, each weighted with a lower bound
+    on its light time.
+    """
     _targets: OrderedDict[int, IntArray] = field(default_factory=OrderedDict)
 
     def lower_bounds(self, target: int) -> IntArray:
-        """For every site, the least time that a path to the target can take; FAR without any."""
+        """Return the A* heuristic: a lower bound on the time from each site to `target`, in ns.
+
+        Sites that cannot reach the target get `FAR`. The result is cached.
+        """
         length = self._targets.get(target)
         if length is None:
             length = self._targets[target] = bucket_search(self.least, target).length
@@ -277,9 +314,11 @@ class ArrivalBounds:
 
 
 def arrival_bounds_at(plan: ContactPlan, at: Instant) -> ArrivalBounds | None:
-    """The bounds of the tick that holds an instant.
+    """Return the A* bounds for the tick that contains `at`, from the plan's LRU cache.
 
-    None where light times are a function that kernels cannot call, or beyond the trajectory.
+    Returns:
+        None if the plan's light times come from a Python function that compiled code cannot call,
+            or if the trajectory does not cover the tick.
     """
     start = at - at % TICK_NS
     by_tick: OrderedDict[Instant, ArrivalBounds | None] = plan.cache.setdefault(
@@ -315,7 +354,7 @@ def _bounds_from(plan: ContactPlan, start: Instant) -> ArrivalBounds | None:
 
 
 def _with_arcs(graph: ContactMultigraph, first: IntArray, arcs: IntArray) -> ContactMultigraph:
-    """The graph of some arcs alone; `first` is the first of each site."""
+    """Return the subgraph of the given arcs. `first` holds each site's offset into `arcs`."""
     columns: tuple[str, ...] = ("peer", "begin", "finish", "rate_bps", "row")
     if graph.fixed_ns.size:
         columns += ("fixed_ns",)
@@ -323,7 +362,11 @@ def _with_arcs(graph: ContactMultigraph, first: IntArray, arcs: IntArray) -> Con
 
 
 def _least_ns(plan: ContactPlan, trajectory: Trajectory, start: Instant) -> IntArray:
-    """By row of the plan: distance in the middle, less what the speed allows in half a tick."""
+    """Return a lower bound on each contact's light time in the tick from `start`, by plan row.
+
+    The bound is the distance in the middle of the period, minus the most by which the two sites can
+    approach each other in half of the period.
+    """
     least_ns = np.zeros(plan.n_contacts, dtype=np.int64)
     rows = np.flatnonzero((plan.begin < start + 2 * HALF_NS) & (start < plan.finish))
     a = plan.a[rows]
@@ -338,29 +381,35 @@ def _least_ns(plan: ContactPlan, trajectory: Trajectory, start: Instant) -> IntA
     half_s = HALF_NS / SECOND
     speed = np.linalg.norm(after - before, axis=1) + GRAVITY_KM_S2 * (1 + half_s)
     least_km = np.linalg.norm(now, axis=1) - speed * half_s
-    # A nanosecond less: light times are rounded.
+    # Subtract a nanosecond, because light times are rounded.
     least_ns[rows] = np.maximum(0, np.floor(least_km / SPEED_OF_LIGHT_KM_S * SECOND) - 1)
     return least_ns
 
 
 # --- the same search in plain Python ---
 #
-# Without a plan, and for light times that kernels cannot call; tests compare the two.
+# Used when there is no plan, or when the light times come from a function that kernels cannot call.
+# Tests compare it with the kernel.
 
 _State: TypeAlias = int
-"""2 * vertex, or 2 * vertex + 1 for a ground station reached over a contact."""
+"""A search state: `2 * vertex`, or `2 * vertex + 1` for a station reached over a contact."""
 
 _Label: TypeAlias = tuple[Instant, int]
-"""(arrival, hops)."""
+"""The best known arrival time and hop count of a search state, compared in that order."""
 
 _Arc: TypeAlias = tuple[_State, Instant, bool]
-"""(state before, departure, standing)."""
+"""The hop into a search state: previous state, departure time, and whether the link is standing."""
 
 
 def reference_search(
     plan: ContactPlan | None, overlay: Overlay, query: ArrivalQuery, vertices: int
 ) -> tuple[SiteArray, ArrivalLabels]:
-    """The numbers of the ground stations, and the labels that `arrival_search` makes."""
+    """Run the earliest-arrival search in plain Python instead of the compiled kernel.
+
+    Returns:
+        The index of each site among the ground stations (-1 for a satellite), and the labels in the
+            same layout as those of the kernel `arrival_search`.
+    """
     search = _ReferenceSearch(plan, overlay, query)
     if query.source not in overlay.absent:
         search.run()
@@ -389,7 +438,7 @@ def reference_search(
 
 
 class _ReferenceSearch:
-    """One run of the label-setting search; `settled` states have their final labels."""
+    """One run of earliest-arrival Dijkstra. The labels of states in `settled` are final."""
 
     def __init__(self, plan: ContactPlan | None, overlay: Overlay, query: ArrivalQuery) -> None:
         self.plan = plan
@@ -434,6 +483,7 @@ class _ReferenceSearch:
         return peer not in self.overlay.absent and pair not in self.overlay.dead
 
     def reach(self, to: _State, label: _Label, arc: _Arc) -> None:
+        """Relax an arc: record `label` for the state `to` if it beats the best one so far."""
         known = self.labels.get(to)
         if known is None or label < known:
             self.labels[to] = label

@@ -1,7 +1,7 @@
-"""Why a route is as it is: its contacts and what ends it, why it changes, or why there is none.
+"""Explanations of routes for users: what ends a route, why it changes, or why none exists.
 
-`explain_route` explains the best route at an instant, `explain_changes` each change of a timeline,
-`why_no_route` a pair of sites without one.
+`explain_route` explains the best route at one instant, `explain_changes` gives the reason for each
+change in a timeline, and `why_no_route` says why two sites are not connected.
 """
 
 from __future__ import annotations
@@ -30,24 +30,29 @@ from meshd.sky.timescale import format_time
 from protocols.types import MILLISECOND, Duration, Instant
 
 SHORTCUTS_MAX = 6
+"""Maximum number of unavailable shortcuts that an explanation lists."""
 
 LinkGeometrySource: TypeAlias = Callable[[Instant], LinkGeometry | None]
-"""The geometry of all sites at an instant; None for a plan without a sky."""
+"""A function that returns the geometry of all sites at an instant, or None if the plan has no
+constellation.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Shortcut:
-    """Two sites that a shorter path would link, what that saves one way, and why they are not."""
+    """A link between the sites `a` and `b` that would shorten a route but is not available."""
 
     a: int
     b: int
     saves_ns: Duration
+    """One-way delay that the link would save."""
     why: str
+    """The reason why the two sites are not linked, as text for the user."""
 
 
 @dataclass(frozen=True, slots=True)
 class HopTiming:
-    """A hop of the earliest arrival: its wait for the contact, and its light time."""
+    """One hop of an earliest-arrival route: its wait for the contact, and its light time."""
 
     to: int
     wait_ns: Duration
@@ -56,18 +61,21 @@ class HopTiming:
 
 @dataclass(frozen=True, slots=True)
 class RouteExplanation:
-    """The best route between two sites at an instant, if there is one, and what is near it.
-
-    `ends` is the place in `contacts` of the first that finishes, and why it does. `arrival` has the
-    hops of the earliest arrival, which may wait for contacts; empty when none is predicted.
-    """
+    """The best route between two sites at one instant, with its contacts and its alternatives."""
 
     route: SnapshotRoute | None
+    """The best route over the links that are open now, or None if there is none."""
     contacts: tuple[Contact, ...]
+    """The contact that each link of the route uses, in path order."""
     ends: tuple[int, str | None] | None
+    """Index in `contacts` of the contact that ends first, and the reason if it is known.
+
+    None if no contact of the route ends before the plan does.
+    """
     next_best: SnapshotRoute | None
     shortcuts: tuple[Shortcut, ...]
     arrival: tuple[HopTiming, ...]
+    """Hops of the earliest-arrival route, which may wait for contacts. Empty if none exists."""
 
 
 def explain_route(
@@ -77,7 +85,10 @@ def explain_route(
     geometry_at: LinkGeometrySource,
     objective: Objective = DELAY,
 ) -> RouteExplanation:
-    """The explanation of the best route between two sites; shortcuts are by light time."""
+    """Find the best route between two sites and explain it.
+
+    Shortcuts are always rated by light time, whatever the objective.
+    """
     route = snapshot_route(plan, *ends, at, objective)
     arrival = _earliest_hops(plan, ends, at)
     if route is None:
@@ -100,6 +111,7 @@ def _first_end(
     contacts: tuple[Contact, ...],
     geometry_at: LinkGeometrySource,
 ) -> tuple[int, str | None] | None:
+    """Return the index of the contact that ends first and why, or None if all outlast the plan."""
     if not contacts:
         return None
     first = min(range(len(contacts)), key=lambda n: contacts[n].finish)
@@ -117,7 +129,10 @@ def _why_ended(geometry_at: LinkGeometrySource, pair: Path, finish: Instant) -> 
 def next_best_route(
     plan: ContactPlan, route: SnapshotRoute, objective: Objective
 ) -> SnapshotRoute | None:
-    """The second best path: it lacks at least one link of the best."""
+    """Return the second-best route, or None if `route` is the only one.
+
+    The search is repeated with each link of the best route removed in turn.
+    """
     rows = plan.open_rows(route.at)
     at = route.at
     others = []
@@ -135,23 +150,23 @@ def next_best_route(
 def _shortcuts(
     plan: ContactPlan, route: SnapshotRoute, geometry: LinkGeometry | None
 ) -> tuple[Shortcut, ...]:
-    """Links that would shorten the path if they could exist.
+    """Return the unavailable links that would shorten the route, largest saving first.
 
-    Past each relay of the path; and for each station at an end, to the highest of the satellites
-    without a link to it that would be better.
+    The candidates are a link that bypasses each relay and, for a ground station at either end, a
+    link to the highest satellite that would give a shorter path.
     """
     path = route.path
     links = []
     for a, via, b in zip(path, path[1:], path[2:], strict=False):
         if plan.trajectory is None and not plan.cache.get(WHOLE, plan).contacts_between(a, b):
-            continue  # a given plan has no range for them
+            continue  # an imported plan has no light time for this pair
         detour = sum(light_times(plan, (a, via, b), route.at))
         links.append((detour - plan.light_time_ns(a, b, route.at), a, b))
     if geometry is not None and plan.trajectory is not None:
         for here, there in ((path[0], path[-1]), (path[-1], path[0])):
             if plan.kinds[here] == "ground":
                 links += _highest_unlinked(plan, geometry, route, (here, there))
-    # The highest satellite may be the second of the path: then both are one link.
+    # A station's highest satellite may also be the one that bypasses a relay: list the link once.
     by_pair = {frozenset((a, b)): (saves, a, b) for saves, a, b in reversed(links)}
     shortcuts = [
         Shortcut(a, b, saves, why)
@@ -164,7 +179,11 @@ def _shortcuts(
 def _highest_unlinked(
     plan: ContactPlan, geometry: LinkGeometry, route: SnapshotRoute, ends: tuple[int, int]
 ) -> list[tuple[Duration, int, int]]:
-    """The highest satellite that a station has no link to and that would be better, if any."""
+    """Find the highest satellite that the station `ends[0]` has no link to but would gain by.
+
+    Returns:
+        A list with the single entry (one-way saving, station, satellite), or an empty list.
+    """
     assert plan.trajectory is not None
     here, there = ends
     later = min(route.at + MILLISECOND, plan.end)
@@ -196,10 +215,14 @@ def explain_changes(
     step: Duration = 1,
     otherwise: str = "became shorter",
 ) -> list[str]:
-    """Why each interval of a timeline began, in words; "" for the first.
+    """Return, for each interval of a timeline, the reason why its path replaced the previous one.
 
-    On a grid the change may be anywhere in the `step` before. `otherwise` is the reason where no
-    contact began or ended.
+    The first interval gets "", or the reason why there is no route if it has no path.
+
+    Args:
+        step: The sampling interval, if the timeline is sampled. The cause of a change may then lie
+            anywhere in the preceding step.
+        otherwise: The reason to give if no contact began or ended.
     """
     plan = timeline.plan
     first = timeline.intervals[0]
@@ -221,7 +244,7 @@ def explain_changes(
 def _first_changed(
     plan: ContactPlan, path: Path, open_at: Instant, closed_at: Instant
 ) -> tuple[int, int] | None:
-    """The first link of a path that is open at one instant and not at the other."""
+    """Return the first link of a path that is open at `open_at` but closed at `closed_at`."""
     for a, b in pairwise(path):
         if plan.open_contact(a, b, open_at) and not plan.open_contact(a, b, closed_at):
             return a, b
@@ -233,7 +256,11 @@ def _names(plan: ContactPlan, pair: tuple[int, int]) -> str:
 
 
 def why_closed_ahead(plan: ContactPlan, path: Path, at: Instant) -> str | None:
-    """The link of an open path that has closed when light gets to it, if there is one."""
+    """Check whether a link of the path closes before a signal that leaves at `at` reaches it.
+
+    Returns:
+        A message that names the first such link, or None if the signal gets through.
+    """
     for a, b in pairwise(path):
         if plan.open_contact(a, b, at) is None:
             return f"{_names(plan, (a, b))} has closed when light gets there, at {format_time(at)}"
@@ -242,7 +269,10 @@ def why_closed_ahead(plan: ContactPlan, path: Path, at: Instant) -> str | None:
 
 
 def why_no_route(plan: ContactPlan, source: int, target: int, at: Instant) -> str:
-    """Why two sites have no route at an instant of the plan's window, in words."""
+    """Return a message that explains why two sites have no route at `at`.
+
+    The instant must lie inside the plan's window.
+    """
     whole: ContactPlan | None = plan.cache.get(WHOLE)
     if whole is not None and snapshot_route(whole, source, target, at) is not None:
         ends = f"from {plan.names[source]} to {plan.names[target]}"
@@ -255,11 +285,12 @@ def why_no_route(plan: ContactPlan, source: int, target: int, at: Instant) -> st
     ]
     if not unlinked:
         ends = f"{plan.names[source]} and {plan.names[target]}"
-        return f"{ends} are in parts of the sky that no link joins at {when}"
+        return f"{ends} are in disconnected parts of the constellation at {when}"
     return "; ".join(_why_unlinked(plan, site, at) for site in unlinked)
 
 
 def _why_unlinked(plan: ContactPlan, site: int, at: Instant) -> str:
+    """Return a message that says that a site has no link at `at`, and when it next has one."""
     name = plan.names[site]
     if plan.kinds[site] == "ground":
         why = f"no satellite is above the minimum elevation at {name} at {format_time(at)}"
@@ -268,5 +299,5 @@ def _why_unlinked(plan: ContactPlan, site: int, at: Instant) -> str:
     begins = (contact.begin for contact in plan.contacts_of(site) if contact.begin > at)
     first = min(begins, default=None)
     if first is None:
-        return f"{why}, nor until {format_time(plan.end)}, as far as is predicted"
+        return f"{why}, and none is predicted before the plan ends at {format_time(plan.end)}"
     return f"{why}; dark until {format_time(first)}"

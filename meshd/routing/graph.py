@@ -1,4 +1,7 @@
-"""The contact plan as a graph for the kernels, made once for all nodes that share the plan."""
+"""Converts a contact plan to the arrays that the compiled searches use.
+
+The graph is cached in the plan, so it is built once for all nodes that share that plan.
+"""
 
 from __future__ import annotations
 
@@ -10,13 +13,19 @@ from meshd.kernels.light_time import TrajectoryKnots, cubics_from
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S, Instant
 
 STEPS_MAX = 2
-"""Steps between knots whose cubics a plan keeps: a search may begin in one and end in the next."""
+"""Number of trajectory steps whose cubic coefficients are cached per plan.
+
+A step is the interval between two knots. A search may begin in one step and end in the next.
+"""
 
 MILLISECOND_SHIFT = 20
+"""Default width of the search's buckets as a power of two: 2^20 ns is about 1 ms."""
 
 _SHORT_NS = 1 << 31
+"""Limit (about 2.1 s) below which light times fit in 32-bit integers."""
 
 _NOWHERE = TrajectoryKnots(0, 1, np.empty((1, 0, 3)), np.empty((1, 0, 3)), 0, np.empty((0, 12)))
+"""An empty trajectory, the placeholder for graphs whose light times need no positions."""
 
 
 NO_GRAPH = ContactMultigraph(
@@ -33,14 +42,15 @@ NO_GRAPH = ContactMultigraph(
     _NOWHERE,
     MILLISECOND_SHIFT,
 )
-"""The graph without a plan."""
+"""The empty graph, which is searched when a node has no contact plan."""
 
 
 def graph_of(plan: ContactPlan) -> ContactMultigraph | None:
-    """The plan's contacts by site, in the order of `contacts_of`.
+    """Return the plan's contacts as adjacency arrays, in the order of `contacts_of`.
 
-    None where light times are a function that only Python can call: neither those of the
-    trajectory nor fixed ones.
+    Returns:
+        The cached graph, or None if the plan's light times come from an arbitrary Python function.
+            Compiled code can use only a trajectory or fixed light times.
     """
     if "graph" not in plan.cache:
         plan.cache["graph"] = _graph(plan)
@@ -49,7 +59,11 @@ def graph_of(plan: ContactPlan) -> ContactMultigraph | None:
 
 
 def graph_at(plan: ContactPlan, at: Instant) -> ContactMultigraph | None:
-    """`graph_of`, prepared for light times near an instant: the same answers, sooner."""
+    """Return `graph_of(plan)`, prepared for fast searches near the instant `at`.
+
+    The cubic coefficients of that trajectory step are precomputed, and the bucket width is fitted
+    to the shortest link. Searches give the same results as on the unprepared graph.
+    """
     graph = graph_of(plan)
     trajectory = plan.trajectory
     if graph is None or graph.fixed_ns.size or trajectory is None:
@@ -70,9 +84,10 @@ def graph_at(plan: ContactPlan, at: Instant) -> ContactMultigraph | None:
 
 
 def shift_of(graph: ContactMultigraph, at: Instant) -> int:
-    """The width of the search's buckets: 2^shift ns, at most half the shortest link of an instant.
+    """Choose the search's bucket width, 2^shift ns, and return the shift.
 
-    Half, since links may get shorter within the step.
+    A bucket is at most half as wide as the shortest link at `at`, because links may get shorter
+    during the trajectory step.
     """
     shortest = snapshot_at(graph, at).shortest
     return max(shortest.bit_length() - 2, 0) if shortest else MILLISECOND_SHIFT

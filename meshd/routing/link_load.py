@@ -1,9 +1,9 @@
-"""How long the links of this node are busy with announced transfers.
+"""Tracks the backlog of announced transfers on each link of this node.
 
-A packet may carry a `TransferHint`: how much its destination is going to fetch from its source.
-Each node on the path adds that to the load of the link it sends the packet on, and writes into the
-hint how long the link is busy with earlier transfers. So a coordinator learns how full the links
-are that others use.
+A packet may carry a `TransferHint`, which announces how many bytes its destination is about to
+fetch from its source. Each node on the path adds those bytes to the backlog of the outgoing link,
+and records the longest earlier backlog so far in the hint. A job's coordinator thus learns how
+congested the path is, including the traffic of other nodes.
 """
 
 from __future__ import annotations
@@ -17,32 +17,40 @@ from protocols.forward import TransferHint
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 AHEAD_MAX_NS = 600 * SECOND
-"""A link counts as busy for so long at most, whatever packets announce."""
+"""Upper limit on a link's backlog, however many bytes packets announce."""
 
 
 class LinkLoad:
-    """Each link carries one transfer after another, at the rate that the plan has for it."""
+    """The backlog of each link, modelled as a FIFO queue that drains at the link's planned rate."""
 
     def __init__(self, contact: Callable[[NodeId, Instant], Contact | None]) -> None:
         self._contact = contact
         self._free_at: dict[NodeId, Instant] = {}
-        """By neighbour, when the last announced transfer has left."""
+        """Instant at which the link to each neighbour will have sent all announced transfers."""
 
     def queue_ns(self, neighbour: NodeId, now: Instant) -> Duration:
-        """How long the link to a neighbour is busy with announced transfers."""
+        """Return the time that the link to a neighbour needs to send its announced transfers."""
         return max(0, self._free_at.get(neighbour, now) - now)
 
     def longest_ns(self, now: Instant) -> Duration:
-        """The queue of the link that is busy for longest."""
+        """Return the longest backlog of any link of this node, or 0 if all are idle."""
         return max((at - now for at in self._free_at.values() if at > now), default=0)
 
     def byte_time_ns(self, neighbour: NodeId, now: Instant) -> float:
-        """How long a byte keeps the link busy; 0 without a contact, whose rate is known."""
+        """Return the time needed to send one byte to a neighbour.
+
+        The result is 0 if no planned contact is open, because the rate is then unknown.
+        """
         contact = self._contact(neighbour, now)
         return 0.0 if contact is None else 8 * SECOND / contact.rate_bps
 
     def announce(self, hint: TransferHint, neighbour: NodeId, now: Instant) -> TransferHint:
-        """Count the transfer of a packet that leaves for a neighbour; returns the hint to send."""
+        """Add the transfer that an outgoing packet announces to the backlog of its link.
+
+        Returns:
+            The hint to forward. Its `behind_ns` is raised to this link's earlier backlog, if that
+                is longer.
+        """
         queue_ns = self.queue_ns(neighbour, now)
         if hint.size_bytes:
             busy_ns = queue_ns + round(hint.size_bytes * self.byte_time_ns(neighbour, now))

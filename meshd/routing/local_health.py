@@ -1,8 +1,9 @@
-"""How late this node itself is: its local health, in the sense of Lifeguard (Dadgar et al., 2018).
+"""Measures how overloaded this node is: its local health, as in Lifeguard (Dadgar et al., 2018).
 
-Many daemons on a laptop, or one on a busy machine, are slow by more than light takes. `LocalHealth`
-measures how late timers fire and neighbours answer. A node that is late waits longer for others,
-and sends less: repeated offers and frequent load reports would make it slower still.
+With many daemons on a laptop, or one on a busy machine, processing delays exceed light time.
+`LocalHealth` measures how late timers fire and how late neighbours acknowledge packets. A slow node
+lengthens its timeouts and sends less, because retransmissions and frequent load reports would slow
+it down further.
 """
 
 from __future__ import annotations
@@ -10,64 +11,81 @@ from __future__ import annotations
 from protocols.types import MILLISECOND, SECOND, Duration
 
 WAKES = 8
-"""Lateness is averaged over about so many timers or answers."""
+"""Smoothing of the moving averages of lateness: each new sample has a weight of 1 / WAKES."""
 
 LATE_MAX_NS = SECOND
-"""More counts as this: a process that was stopped, or slept, is not as slow from then on."""
+"""Cap on one sample of timer lateness.
+
+A process that was stopped or suspended once should not count as slow long afterwards.
+"""
 
 TURNS = 20
-"""A message over several hops waits for about so many turns of loops as slow as this one."""
+"""Approximate number of event loop iterations for which a multi-hop message waits.
+
+The average timer lateness is multiplied by this to estimate the extra delay of such a message.
+"""
 
 HOPS = 8
-"""A message over several hops takes at most about so many times what a neighbour takes to accept a
-packet: measured with 72 daemons on one processor.
+"""Approximate upper bound on the delay of a multi-hop message, as a multiple of the time that a
+neighbour takes to acknowledge a packet. Measured with 72 daemons on one CPU.
 """
 
 NEAR = 3
-"""A neighbour takes at most so many times what neighbours take on average."""
+"""Upper bound on a neighbour's response delay, as a multiple of the average over all neighbours."""
 
 PROMPT_NS = 50 * MILLISECOND
-"""A neighbour that accepts within that, beyond light, is not late."""
+"""Acknowledgement delay, beyond light time, that counts as normal rather than late."""
 
 ANSWER_MAX_NS = 4 * SECOND
+"""Cap on one sample of a neighbour's lateness in acknowledging a packet."""
 
 YIELD = 5
-"""Messages that can wait are put off by so many times the slack, to make way for the others."""
+"""Delay of low-priority messages as a multiple of `slack_ns`, to make room for urgent ones."""
 
 
 class LocalHealth:
-    """How late a node is; all its machines read the same one."""
+    """Moving averages of how late this node's timers fire and its neighbours respond.
+
+    All state machines of a node share one instance and use it to lengthen their timeouts.
+    """
 
     def __init__(self) -> None:
         self._late_ns: Duration = 0
         self._answered_ns: Duration = 0
 
     def on_late_timer(self, late_ns: Duration) -> None:
-        """A timer fired so long after its deadline.
+        """Record that a timer fired `late_ns` after its deadline.
 
-        The lateness of answers decays slowly with it: a node that sends nothing gets no new ones.
+        Each call also decays the average lateness of acknowledgements slightly, because a node that
+        sends nothing gets no new samples of it.
         """
         self._answered_ns -= self._answered_ns // (WAKES * WAKES)
         self._late_ns += (min(late_ns, LATE_MAX_NS) - self._late_ns) // WAKES
 
     def on_late_answer(self, late_ns: Duration) -> None:
-        """A neighbour took so much longer than light to accept a packet.
+        """Record that a neighbour acknowledged a packet `late_ns` later than light time explains.
 
-        Loops under load serve timers first, so timers alone do not show how long messages wait.
+        A busy event loop serves timers first, so timers alone do not show how long messages wait.
         """
         late_ns = min(max(0, late_ns - PROMPT_NS), ANSWER_MAX_NS)
         self._answered_ns += (late_ns - self._answered_ns) // WAKES
 
     @property
     def slack_ns(self) -> Duration:
-        """How much longer than light a message to another node may take, one way: 32 s at most."""
+        """Extra one-way delay, beyond light time, to allow for a message to any node.
+
+        It is 0 on a healthy node and at most 32 s.
+        """
         return max(TURNS * self._late_ns, HOPS * self._answered_ns)
 
     @property
     def near_ns(self) -> Duration:
-        """How much longer than light a neighbour may take to answer: 12 s at most."""
+        """Extra time, beyond light time, to allow for a neighbour's response. At most 12 s."""
         return NEAR * self._answered_ns
 
     def scale_wait(self, wait_ns: Duration, most_ns: Duration) -> Duration:
-        """How long to put off what can wait: longer when this node is late, up to a bound."""
+        """Return how long to defer a low-priority message.
+
+        The delay is `wait_ns` on a healthy node, and grows up to `most_ns` on an overloaded one.
+        """
         return max(wait_ns, min(YIELD * self.slack_ns, most_ns))

@@ -1,8 +1,8 @@
-"""Which node is which site, tag and vertex.
+"""Maps between node ids, sites, link state tags and the vertices of the routing graph.
 
-`NodeIndex` numbers nodes as vertices of the graph that routes are searched in. `SiteDirectory` has
-the node at each site, updated with each presence; `TagDirectory` has the node behind each tag of a
-link state. What follows from a roster is computed once for all nodes of a process that share it.
+`NodeIndex` numbers the nodes as graph vertices. `SiteDirectory` tracks the node at each site as
+presence statements arrive. `TagDirectory` resolves the short tags by which link states refer to
+nodes. Anything derived from a roster is computed once for all nodes in a process that share it.
 """
 
 from __future__ import annotations
@@ -26,21 +26,28 @@ from protocols.types import Duration, NodeId
 ObjectArray: TypeAlias = NDArray[Any]
 
 ROSTER_INDEXES_MAX = 4
-"""Plans for which a roster caches the index of its members: the last, the current and the next."""
+"""Maximum number of plans for which a roster caches its node index.
+
+This is enough for the previous, the current and the next plan.
+"""
 
 
 @dataclass(frozen=True)
 class NodeIndex:
-    """Nodes as vertices: the index of a node's site, or a number past the sites of the plan."""
+    """A two-way mapping between node ids and the vertices of the routing graph.
+
+    A node that occupies a site of the plan has that site's index as its vertex. Other nodes are
+    numbered after the last site.
+    """
 
     vertex: MutableMapping[NodeId, int]
     node: MutableMapping[int, NodeId]
     absent: frozenset[int]
-    """Sites of the plan without a node."""
+    """Sites of the plan that no node occupies."""
 
     @cached_property
     def ordered(self) -> tuple[ObjectArray, IntArray]:
-        """All nodes in order of NodeId, and their vertices."""
+        """All node ids in sorted order, and a parallel array of their vertices."""
         nodes = sorted(self.vertex)
         vertices = np.array([self.vertex[node] for node in nodes], np.int64)
         return np.array(nodes, object), vertices
@@ -49,7 +56,10 @@ class NodeIndex:
 def index_nodes(
     plan: ContactPlan | None, members: Iterable[Member], others: Iterable[NodeId]
 ) -> NodeIndex:
-    """Give every member and other node a vertex. Of members at one site the latest has it."""
+    """Assign a vertex to every member and to every node in `others`.
+
+    If several members claim the same site, the one with the most recent presence gets it.
+    """
     n_sites = plan.n_sites if plan else 0
     node: dict[int, NodeId] = {}
     nodes: set[NodeId] = set(others)
@@ -69,9 +79,13 @@ def index_nodes(
 def index_roster(
     roster: Roster, plan: ContactPlan | None, members: Iterable[Member], others: Iterable[NodeId]
 ) -> NodeIndex:
-    """`index_nodes` of the roster's members, and of members that it lacks or has otherwise.
+    """Build a node index like `index_nodes`, reusing the roster's cached index where possible.
 
-    Shares the index of the roster's members unless one has moved or a site is contested.
+    A full rebuild is needed only if a roster member has a new presence or a site is contested.
+
+    Args:
+        members: Members that the roster lacks, or whose presence differs from the roster's.
+        others: Further nodes that need a vertex, although their presence may be unknown.
     """
     if not roster.members:
         return index_nodes(plan, members, others)
@@ -107,31 +121,37 @@ def _index_of_roster(roster: Roster, plan: ContactPlan | None) -> NodeIndex:
 def pairs_of(
     vertex: Mapping[NodeId, int], links: Iterable[tuple[NodeId, NodeId]]
 ) -> list[tuple[int, int]]:
-    """Links between indexed nodes as pairs of vertices, the lower first."""
+    """Convert links between nodes to vertex pairs, lower vertex first. Unknown nodes are
+    skipped.
+    """
     ends = [(vertex.get(a), vertex.get(b)) for a, b in links]
     return [(min(a, b), max(a, b)) for a, b in ends if a is not None and b is not None]
 
 
 class SiteDirectory:
-    """The node at each site: of several that claim one the latest, of equals the higher NodeId.
+    """Tracks which node occupies each site.
 
-    The caller keeps `members`, and reports each change of them here.
+    If several nodes claim a site, the most recent presence wins, and the higher node id breaks a
+    tie. The caller owns the `members` mapping and must report each change with `update` or
+    `remove`.
     """
 
     def __init__(self, members: Mapping[NodeId, Member], roster: Roster = EMPTY_ROSTER) -> None:
         self._members = members
         self._listed = _nodes_by_site(roster)
         self._changed: dict[str, NodeId | None] = {}
-        """Sites where another node is than the roster says, or none."""
+        """Overrides of the roster: the node that now occupies a site, or None if it is vacant."""
 
     def at(self, site: str) -> NodeId | None:
+        """Return the node that occupies a site, or None if it is vacant."""
         return self._changed[site] if site in self._changed else self._listed.get(site)
 
     def has(self, node: NodeId, site: str) -> bool:
+        """Return whether `node` is the current occupant of `site`."""
         return self.at(site) == node
 
     def update(self, member: Member, before: Member | None) -> None:
-        """A member has joined `members`, or has replaced what it was before."""
+        """Record that `member` was added to `members`, replacing its entry `before` if any."""
         node = member.node
         site = member.presence.site
         if before is not None and self.has(node, left := before.presence.site):
@@ -140,17 +160,17 @@ class SiteDirectory:
             self._changed[left] = self._latest(left)
         holder = self.at(site)
         if holder is not None and self._members[holder].presence.site != site:
-            self._changed[site] = self._latest(site)  # the roster has it here, and it has moved
+            self._changed[site] = self._latest(site)  # the roster's occupant has moved away
         elif holder is None or _recency(self._members[holder]) < _recency(member):
             self._changed[site] = node
 
     def remove(self, member: Member) -> None:
-        """A member has left `members`."""
+        """Record that a member was removed, and give its site to the next most recent claimant."""
         if self.has(member.node, site := member.presence.site):
             self._changed[site] = self._latest(site)
 
     def _latest(self, site: str) -> NodeId | None:
-        """Searches all members: nodes rarely move."""
+        """Return the most recent claimant of a site. A full scan is fine, as nodes rarely move."""
         claims = (member for member in self._members.values() if member.presence.site == site)
         latest = max(claims, key=_recency, default=None)
         return latest.node if latest else None
@@ -166,23 +186,27 @@ def _recency(member: Member) -> tuple[int, NodeId]:
 
 
 class TagDirectory:
-    """The known nodes by tag. Of two with one tag, which no node can bring about, the first."""
+    """Resolves tags, the short hashes by which link states refer to nodes, to known node ids.
+
+    If two nodes have the same tag, which no node can bring about on purpose, the first one keeps
+    it.
+    """
 
     def __init__(self, me: NodeId) -> None:
         self.roster: Roster = EMPTY_ROSTER
-        """Its members are known too."""
+        """The current roster, whose members are resolved without having been added."""
         self._nodes = {tag_of(me): me}
 
     def add(self, node: NodeId) -> None:
         self._nodes.setdefault(tag_of(node), node)
 
     def resolve(self, tags: Iterable[int]) -> list[NodeId]:
-        """The nodes of these tags, without those that are not known yet."""
+        """Return the nodes that have these tags, skipping tags that are not known yet."""
         nodes = (self._nodes.get(tag) or members_by_tag(self.roster).get(tag) for tag in tags)
         return [node for node in nodes if node is not None]
 
     def ends(self, standing: Iterable[StandingLink]) -> Iterator[tuple[NodeId, Duration]]:
-        """The peers of links, with the links' delays."""
+        """Yield the peer and the delay of each standing link whose peer is known."""
         for link in standing:
             for peer in self.resolve((link.peer,)):
                 yield peer, link.delay_ns

@@ -1,7 +1,7 @@
-"""What a node knows that the plan does not: absent sites, dead links, links in no plan.
+"""A node's corrections to the contact plan: absent sites, dead links and standing links.
 
-Searches take an `Overlay` beside the plan. `without_failures` applies it to the plan itself, for
-answers that are made from a plan alone.
+Earliest-arrival searches take an `Overlay` along with the plan. For queries that take only a plan,
+`without_failures` applies the overlay to a copy of the plan.
 """
 
 from __future__ import annotations
@@ -18,30 +18,34 @@ from meshd.kernels.earliest_arrival import ArrivalLabels, Corrections
 from protocols.types import Duration, Instant
 
 _COLUMNS_MAX = 4
+"""Maximum number of graph sizes for which the array form of an overlay is cached."""
+
 _NONE: Mapping[int, tuple[tuple[int, Duration], ...]] = MappingProxyType({})
+"""A shared, read-only empty mapping: the default for an overlay without standing links."""
 
 
 @dataclass(frozen=True, slots=True)
 class Overlay:
-    """Corrections to a plan: sites without a daemon, dead links, and links no plan predicts.
-
-    `absent` sites are neither relay nor end. `dead` links (low index first) are not used, planned
-    or standing. `standing` gives each vertex its always-open links, ((vertex, delay_ns), ...);
-    vertices from `plan.n_sites` up are nodes without an orbit. A link that works both ways is
-    listed at both ends.
-    """
+    """The differences between a contact plan and the network as one node knows it."""
 
     absent: frozenset[int] = frozenset()
+    """Sites without a live daemon. They can be neither a relay nor an end of a route."""
     dead: frozenset[tuple[int, int]] = frozenset()
+    """Planned or standing links that must not be used, as pairs with the lower vertex first."""
     standing: Mapping[int, tuple[tuple[int, Duration], ...]] = field(default_factory=lambda: _NONE)
+    """The always-open links of each vertex, as (peer, delay_ns) pairs.
+
+    A link that works in both directions is listed at both ends. Vertices from `plan.n_sites`
+    upwards are nodes without an orbit.
+    """
     _columns: dict[int, Corrections] = field(default_factory=dict, repr=False, compare=False)
     searches: dict[tuple[int, int], ArrivalLabels] = field(
         default_factory=dict, init=False, repr=False, compare=False
     )
-    """Over its standing links alone, by source and number of vertices."""
+    """Cached searches over the standing links alone, keyed by source and number of vertices."""
 
     def columns(self, vertices: int) -> Corrections:
-        """The overlay as arrays for the kernels, with at least so many vertices; cached."""
+        """Return the overlay as cached arrays for the kernels, covering at least `vertices`."""
         if not (self.absent or self.dead or self.standing):
             return _no_corrections(vertices)
         columns = self._columns.get(vertices)
@@ -74,7 +78,7 @@ class Overlay:
 
 @lru_cache(maxsize=_COLUMNS_MAX)
 def _no_corrections(vertices: int) -> Corrections:
-    """Most nodes have none: they share these."""
+    """Return the arrays of an empty overlay. Most nodes have no corrections, and share these."""
     return Corrections(
         absent=np.zeros(vertices, np.bool_),
         dead=np.empty(0, np.int64),
@@ -85,13 +89,15 @@ def _no_corrections(vertices: int) -> Corrections:
 
 
 EMPTY = Overlay()
+"""The overlay without corrections, under which the network is exactly as planned."""
 
 
 def without_failures(plan: ContactPlan, overlay: Overlay, now: Instant) -> ContactPlan:
-    """The plan without the contacts of absent sites, and without the current ones of dead links.
+    """Return a copy of the plan without the contacts that the overlay rules out.
 
-    A link that is down may be up again in its next contact; standing links are in no plan. The
-    result shares no cache with the plan, so another thread may use it.
+    An absent site loses all its contacts. A dead link loses only the contact that is open at `now`,
+    because it may work again in the next one. Standing links are not added. The copy shares no
+    cache with the original, so another thread may use it.
     """
     whole = plan_with_rows(plan, np.arange(plan.n_contacts))
     absent = np.zeros(plan.n_sites, dtype=bool)

@@ -1,8 +1,9 @@
-"""Routing by a function of the user: `def rule(view, here, destination) -> site | path | None`.
+"""Routing by a user's function: `def rule(view, here, destination) -> site | path | None`.
 
-`RoutingView` is what it sees. `OwnRule.decide` asks it for one node, `OwnRule.follow` goes the way
-of a packet from site to site. A next hop is asked for at every node. A path travels with the
-packet, and a relay asks again only where its next link is not open.
+The function sees the network through a `RoutingView`. `OwnRule.decide` makes one node's decision,
+and `OwnRule.follow` traces a packet from site to site. If the function returns a next hop, it is
+called again at every node. If it returns a path, the path travels with the packet (source routing),
+and a relay calls the function only if the next link of the path is not open.
 """
 
 from __future__ import annotations
@@ -30,30 +31,37 @@ from protocols.errors import InputError
 from protocols.types import MINUTE, Duration, Instant
 
 PARAMETERS = ("view", "here", "destination")
+"""The positional parameters that a user's routing rule must accept."""
 
 CHECKED_PAIRS = 4
+"""Approximate number of evenly spaced sites that `check_rule` adds to its trial routes."""
 
 
 @dataclass(frozen=True, eq=False)
 class RoutingView:
-    """What one node knows at an instant. Sites are numbered from 0 as in `names`."""
+    """The network as one node knows it at the instant `at`, passed to a user's routing rule.
+
+    Sites are numbered from 0, in the order of `names`.
+    """
 
     _plan: ContactPlan
     _overlay: Overlay
     at: Instant
     _queued: Mapping[int, int] = field(default_factory=dict)
     sites_read: set[int] = field(default_factory=set)
-    """Those whose links the rule has asked for: the state that it needs."""
+    """Sites whose links the rule has read, which measures how much network state it needs."""
 
     @property
     def names(self) -> tuple[str, ...]:
+        """The name of each site, indexed by site number."""
         return self._plan.names
 
     def is_station(self, site: int) -> bool:
+        """Return whether a site is a ground station rather than a satellite."""
         return self._plan.kinds[site] == "ground"
 
     def neighbours(self, site: int) -> dict[int, Duration]:
-        """The light time to each site that it has a link with now."""
+        """Return the sites that `site` has a working link to now, each with its light time (ns)."""
         self.sites_read.add(site)
         plan = self._plan
         at = self.at
@@ -62,30 +70,41 @@ class RoutingView:
         return {peer: plan.light_time_ns(site, peer, at) for peer in up}
 
     def contact(self, a: int, b: int) -> Contact | None:
-        """The open or else the next contact of two sites, with `begin`, `finish` and `rate_bps`."""
+        """Return the current contact between two sites, or else their next one.
+
+        A contact has `begin`, `finish` and `rate_bps`. The result is None if no contact is left,
+        the link is down, or either site has no live node.
+        """
         later = (c for c in self._plan.contacts_between(a, b) if c.finish > self.at)
         return next(later, None) if self._is_up(a, b) else None
 
     def queued_bytes(self, neighbour: int) -> int:
-        """What this node holds for a neighbour: on its way, or waiting for the link."""
+        """Return the bytes that this node holds for a neighbour, in flight or still queued."""
         return self._queued.get(neighbour, 0)
 
     @cached_property
     def positions(self) -> FloatArray:
-        """Inertial, km, (sites, 3)."""
+        """Inertial positions of all sites in km, as an array of shape (sites, 3)."""
         return self._trajectory.positions_km(self.at)  # type: ignore[no-any-return]
 
     @cached_property
     def latitudes(self) -> FloatArray:
-        """Geocentric, degrees."""
+        """Geocentric latitude of each site, in degrees."""
         return latitudes_deg(self.positions)
 
     def distance_km(self, a: int, b: int) -> float:
-        """Along the straight line, even through the Earth."""
+        """Return the straight-line distance between two sites, even if it crosses the Earth."""
         return math.dist(*(self._trajectory.position_km(site, self.at) for site in (a, b)))
 
     def shortest_path(self, a: int, b: int, avoid: Iterable[int] = ()) -> list[int] | None:
-        """The built-in path with both ends, around some sites: their numbers, or a mask of all."""
+        """Return the path from `a` to `b` that the built-in routing would choose, with both ends.
+
+        Args:
+            avoid: Sites to route around, as site numbers or as a boolean mask over all sites.
+
+        Returns:
+            The sites of the earliest-arrival path, or None if there is no path.
+        """
         self.sites_read.update(range(self._plan.n_sites))
         given = np.asarray(avoid if isinstance(avoid, np.ndarray) else list(avoid))
         sites = set((np.flatnonzero(given) if given.dtype == bool else given).tolist()) - {a, b}
@@ -95,8 +114,11 @@ class RoutingView:
 
     @cached_property
     def graph(self) -> Any:
-        """The links of now as a networkx Graph of sites; edges have `delay_ns`. Stations relay."""
-        import networkx  # 0.2 s
+        """The links that are open now, as a networkx Graph whose edges have a `delay_ns`.
+
+        Unlike the built-in routing, searches in this graph may use ground stations as relays.
+        """
+        import networkx  # imported late because it takes 0.2 s
 
         graph = networkx.Graph()
         for site in range(self._plan.n_sites):
@@ -118,22 +140,29 @@ class RoutingView:
 
 
 class Decision(NamedTuple):
-    """The next hop, and the path from there on that the packet takes along: often none."""
+    """A routing rule's choice for a packet at one node."""
 
     hop: ArrivalHop
     path: tuple[int, ...]
+    """The source route that the packet carries, starting at the next hop. Often empty."""
 
 
 class Journey(NamedTuple):
-    """The hops of a packet; why it got no further, or ""; the most sites read for a decision."""
+    """The result of tracing one packet through the network under a user's routing rule."""
 
     hops: tuple[ArrivalHop, ...]
     why: str
+    """The reason why the packet got no further, or "" if it arrived."""
     sites_read: int
+    """The largest number of sites whose links the rule read for a single decision."""
 
 
 class OwnRule:
-    """The rule of a plan, freshly loaded. All methods raise InputError "bad-function"."""
+    """A freshly loaded instance of a user's routing rule, bound to one contact plan.
+
+    All methods raise InputError "bad-function" if the user's code fails or returns an invalid
+    value.
+    """
 
     def __init__(self, plan: ContactPlan, function: UserFunction) -> None:
         self._plan = plan
@@ -143,7 +172,13 @@ class OwnRule:
     def decide(
         self, view: RoutingView, ends: tuple[int, int], path: tuple[int, ...], size_bytes: int = 0
     ) -> Decision | None:
-        """Where a packet goes that has come with a path; None while it has to wait."""
+        """Choose the next hop of a packet, or return None if the packet has to wait.
+
+        Args:
+            ends: The current site and the packet's destination.
+            path: The source route that the packet carries, possibly empty. It is followed without
+                calling the rule if its next link is open.
+        """
         here, destination = ends
         is_ours = len(path) > 1 and path[0] == here and is_site(path[1], self._plan.n_sites)
         contact = view.contact(here, path[1]) if is_ours else None
@@ -162,7 +197,11 @@ class OwnRule:
     def follow(
         self, ends: tuple[int, int], at: Instant, overlay: Overlay = EMPTY, size_bytes: int = 0
     ) -> Journey:
-        """The way of a lone packet. As in a forwarder, a link that has led back is dead for it."""
+        """Trace one packet from `ends[0]` to `ends[1]` through an otherwise idle network.
+
+        If the packet returns to a site, the link by which it last left that site is marked dead for
+        it, as a forwarder would do.
+        """
         (here, destination) = ends
         names = self._plan.names
         hops: list[ArrivalHop] = []
@@ -180,7 +219,7 @@ class OwnRule:
             if decision is None or decision.hop.arrive >= self._plan.end:
                 why = f"{self.function} has no next hop at {names[here]}"
             elif len(hops) == HOP_LIMIT_MAX:
-                why = f"{self.function} is not there after {HOP_LIMIT_MAX} hops"
+                why = f"{self.function} has not reached the destination after {HOP_LIMIT_MAX} hops"
             else:
                 hop, path = decision
                 hops.append(hop)
@@ -190,7 +229,11 @@ class OwnRule:
         return Journey(tuple(hops), why, read)
 
     def _ask(self, view: RoutingView, here: int, destination: int) -> tuple[int, ...]:
-        """The answer as a path from here; empty for None."""
+        """Call the user's function and validate its result.
+
+        Returns:
+            A path that starts at `here`, or () if the function returned None or no sites.
+        """
         plan = self._plan
 
         def when() -> str:
@@ -213,7 +256,10 @@ class OwnRule:
 
 
 def rule_of(plan: ContactPlan | None) -> OwnRule | None:
-    """The rule that all who share a plan share; None for the built-in one."""
+    """Return the user's routing rule of a plan, or None if the plan uses the built-in routing.
+
+    The rule is loaded once and cached, so all nodes that share the plan share one instance.
+    """
     if plan is None or plan.routing is None:
         return None
     if "own rule" not in plan.cache:
@@ -225,7 +271,10 @@ def rule_of(plan: ContactPlan | None) -> OwnRule | None:
 def ruled_path(
     plan: ContactPlan | None, ends: tuple[int, int], at: Instant, overlay: Overlay, size_bytes: int
 ) -> tuple[ArrivalHop, ...] | None:
-    """The hops of a packet that arrives. None also where the rule fails: forwarders report that."""
+    """Return the hops that a packet takes under the plan's user rule, or None if it never arrives.
+
+    An error in the rule also gives None, because the forwarder reports such errors.
+    """
     with suppress(InputError):
         rule = rule_of(plan)
         assert rule is not None
@@ -235,7 +284,12 @@ def ruled_path(
 
 
 def check_rule(plan: ContactPlan) -> ContactPlan:
-    """The same plan, if its rule answers some questions validly, and alike in any order."""
+    """Try the plan's routing rule, if it has one, on a few routes, and return the plan unchanged.
+
+    Raises:
+        InputError: "bad-function" if the rule fails, returns an invalid value, or gives different
+            paths when a second instance is asked for the same routes in reverse order.
+    """
     if plan.routing is None:
         return plan
     last = range(plan.n_sites)[::-1]  # stations first
@@ -247,6 +301,6 @@ def check_rule(plan: ContactPlan) -> ContactPlan:
     for question, hops in reversed(list(zip(questions, answers, strict=True))):
         if second.follow(*question).hops != hops:
             ends = " to ".join(plan.names[site] for site in question[0])
-            rule = "it must depend on its arguments alone, not on chance, clocks or earlier calls"
-            raise plan.routing.error(f"went another way from {ends} when asked again: {rule}")
+            rule = "it must depend only on its arguments, not on randomness, time or earlier calls"
+            raise plan.routing.error(f"chose another path from {ends} when asked again: {rule}")
     return plan

@@ -1,8 +1,9 @@
-"""A route query, and its answer over a plan as JSON.
+"""Answers route queries from a contact plan, in the JSON format of the API.
 
-A `RouteQuery` has what people and the API ask besides the two ends. `answer_instant` answers it at
-an instant, with alternatives, a transfer or an explanation, and `answer_timeline` over a span. The
-command line asks a plan of its own, a daemon asks the mesh's: both get the same answer.
+A `RouteQuery` holds the options of a query. `answer_instant` answers it for one instant, optionally
+with disjoint alternatives, a file transfer or an explanation. `answer_timeline` answers it for a
+period. The command line passes a plan that it has built itself and a daemon passes the mesh's plan,
+so both give the same answers.
 """
 
 from __future__ import annotations
@@ -60,16 +61,19 @@ from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, MINUTE, SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant
 
 FIBRE_INDEX = 1.47
-"""Refractive index of the glass in the ground: light goes at 0.68 c."""
+"""Refractive index of terrestrial optical fibre, in which light travels at 0.68 c."""
 
 STICKY = "stable"
-"""The objective that keeps a path while it is good enough."""
+"""Value of `--by` that keeps the current path while it is nearly as short as the best one."""
 
 TRANSFER_WINDOW_NS = 40 * MINUTE
-"""How far ahead a transfer may wait for a contact that lasts long enough: as far as a daemon plans.
+"""How far ahead to search for contacts that are long enough for a file transfer.
+
+This is as far ahead as a daemon plans.
 """
 
 BYTES_MAX = 10**18
+"""Largest transfer size that a query may specify."""
 
 _UNITS = {
     "": 1,
@@ -83,62 +87,73 @@ _UNITS = {
     "GiB": 1 << 30,
     "TiB": 1 << 40,
 }
+"""Number of bytes in each unit that a size may have."""
+
 _SIZE = re.compile(r"(\d+(?:\.\d+)?) ?([A-Za-z]*)")
+"""Pattern of a size: a decimal number, an optional space and an optional unit."""
 
 
 @dataclass(frozen=True, slots=True)
 class RouteQuery:
-    """The options of a route query besides its two ends, as people type them.
-
-    `timeline` is a duration.
-    """
+    """The options of a route query, as the user typed them. The two ends are given separately."""
 
     at: str | None = None
-    """Departure, as `2026-03-20T12:00:00Z` or `+20m`; now when left out."""
+    """Departure time, such as `2026-03-20T12:00:00Z` or `+20m`. The default is now."""
     timeline: str | None = None
-    """Every change of the best path over this duration, as `1h`."""
+    """Period over which to list every change of the best path, such as `1h`."""
     step: str | None = None
-    """With a timeline: samples at this interval, as `100ms`, instead of every change."""
+    """Interval at which to sample a timeline, such as `100ms`. By default every change is
+    listed.
+    """
     by: str = "delay"
-    """What the best path has least of: delay, hops or energy; over time also `stable`."""
+    """The cost to minimise: `delay`, `hops` or `energy`. A timeline also accepts `stable`."""
     stay_percent: float = 100 * STRETCH_MAX
-    """A stable path is kept while it is at most this much longer than the best."""
+    """Percentage by which a `stable` path may be longer than the best one before it is replaced."""
     k: int = 1
-    """Number of paths."""
+    """Number of disjoint paths to find."""
     disjoint: str = "nodes"
-    """What several paths do not share: `nodes` or `links`."""
+    """The kind of element that the `k` paths must not share: `nodes` or `links`."""
     explain: bool = False
-    """Add why this path is the best, and what comes next."""
+    """Whether to add what ends the path, the next best path, and why shorter links are unused."""
     size: str | None = None
-    """Amount of data, as `10GB`: when all of it has arrived."""
+    """Size of a file, such as `10GB`. The answer then says when all of it will have arrived."""
 
     @property
     def is_simple(self) -> bool:
-        """Whether it asks for the best path at one instant, and no more."""
+        """Whether the query asks only for the lowest-delay path at one instant."""
         more = self.timeline or self.explain or self.size
         return not (more or self.k != 1 or self.by != "delay")
 
     def check(self) -> RouteQuery:
-        """The same query; raises InputError "usage" for options that do not go together."""
+        """Validate the combination of options and return the query unchanged.
+
+        Raises:
+            InputError: "usage" if options conflict or `disjoint` has an unknown value.
+        """
         if self.step and not self.timeline:
-            raise InputError("usage", "--step is for a timeline: add --timeline 1h")
+            raise InputError("usage", "--step needs a timeline: add --timeline 1h")
         if self.by == STICKY and not self.timeline:
-            raise InputError("usage", "--by stable is for a timeline: add --timeline 1h")
+            raise InputError("usage", "--by stable needs a timeline: add --timeline 1h")
         if self.timeline and (self.k != 1 or self.explain):
-            raise InputError("usage", "--k and --explain are for one instant: leave out --timeline")
+            raise InputError("usage", "--k and --explain cannot be combined with --timeline")
         if self.size and self.timeline:
-            raise InputError("usage", "--size is for one instant: leave out --timeline")
+            raise InputError("usage", "--size cannot be combined with --timeline")
         if self.disjoint not in ("nodes", "links"):
-            raise InputError("usage", f"--disjoint is nodes or links, not {self.disjoint!r}")
+            raise InputError("usage", f"--disjoint must be nodes or links, not {self.disjoint!r}")
         return self
 
     def window_ns(self) -> Duration:
-        """How far ahead of the query a plan must reach. Raises InputError "bad-duration"."""
+        """Return how far past the departure time a contact plan must reach to answer the query.
+
+        Raises:
+            InputError: "bad-duration" if the timeline's length is invalid, zero or too long.
+        """
         if not self.timeline:
             return TRANSFER_WINDOW_NS if self.size else ROUTE_WINDOW_NS
         span = parse_duration(self.timeline)
         if not 0 < span <= SPAN_MAX_NS:
-            raise InputError("bad-duration", f"a timeline is up to {SPAN_MAX_NS // DAY}d long")
+            message = f"a timeline must be longer than 0 and at most {SPAN_MAX_NS // DAY}d"
+            raise InputError("bad-duration", message)
         return span
 
 
@@ -149,10 +164,13 @@ def answer_instant(
     query: RouteQuery,
     geometry_at: LinkGeometrySource,
 ) -> dict[str, Any]:
-    """The route between two sites at an instant, with what else the query asks for.
+    """Return the route between two sites at one instant as JSON, with the extras in `query`.
 
-    Raises MeshError "no-route" with the physical reason, unless an explanation is asked for, or a
-    transfer, which may wait; InputError "bad-objective", "bad-count" or "bad-size".
+    Raises:
+        MeshError: "no-route", with the physical reason, if the sites are not connected. It is not
+            raised if the query asks for an explanation or for a transfer, which may wait.
+        InputError: "bad-objective", "bad-count" or "bad-size" for an invalid option, or "usage" for
+            an option that a user's routing rule does not support.
     """
     if (rule := _own_rule(plan, query)) is not None:
         return {
@@ -183,16 +201,23 @@ def answer_instant(
 
 
 def _own_rule(plan: ContactPlan, query: RouteQuery) -> OwnRule | None:
+    """Return the plan's user-defined routing rule, if any, and reject options that it lacks."""
     if plan.routing and (query.explain or query.size or query.k != 1 or query.by != "delay"):
-        options = "--by, --k, --explain and --size are for the built-in routing"
-        raise InputError("usage", f"{options}, and {plan.routing} routes here")
+        options = "--by, --k, --explain and --size need the built-in routing"
+        raise InputError("usage", f"{options}, but the rule {plan.routing} is in use")
     return rule_of(plan)
 
 
 def _without_open_path(
     plan: ContactPlan, ends: tuple[int, int], when: Instant, closed: str | None
 ) -> dict[str, Any]:
-    """Where the path of the instant is `closed` before light is through, the earliest arrival."""
+    """Build the answer for two sites that no path connects without waiting.
+
+    Args:
+        closed: The reason, if a path is open at `when` but one of its links closes before the
+            signal gets there. The answer is then the earliest-arrival route, if one exists. In all
+            other cases it has an empty path and says why.
+    """
     why = closed or why_no_route(plan, *ends, when)
     waiting = waiting_route(plan, *ends, when)
     if waiting is not None:
@@ -205,12 +230,13 @@ def _without_open_path(
 
 
 class TimelineAnswer(NamedTuple):
-    """The answer to a query over time, the timeline that it lists, and the best paths where those
-    are others."""
+    """The result of a timeline query, as JSON and as the timelines behind it."""
 
     answer: dict[str, Any]
     shown: Timeline
+    """The timeline that `answer` lists."""
     best: Timeline | None
+    """The lowest-delay timeline, for comparison with a `stable` one. None for other queries."""
 
 
 def answer_timeline(
@@ -221,9 +247,10 @@ def answer_timeline(
     geometry_at: LinkGeometrySource,
     progress: Progress = lambda at: None,
 ) -> TimelineAnswer:
-    """Every change of the path between two sites over a window of a plan.
+    """Find every change of the path between two sites during `window`.
 
-    Raises InputError "bad-objective", "bad-step" or "bad-stay".
+    Raises:
+        InputError: "bad-objective", "bad-step" or "bad-stay" for an invalid option.
     """
     step = parse_duration(query.step) if query.step else None
     if step is not None:
@@ -231,16 +258,16 @@ def answer_timeline(
     if (rule := _own_rule(plan, query)) is not None:
         step = step or RULE_STEP_NS
         ruled = timeline_by_rule(plan, rule, ends, range(*window, step), progress)
-        answer = _timeline_json(ruled, geometry_at, step, "the rule chose another way")
+        answer = _timeline_json(ruled, geometry_at, step, "the rule chose another path")
         return TimelineAnswer(answer | {"by": str(rule.function)}, ruled, None)
     objective = DELAY if query.by == STICKY else objective_of(query.by)
     best = timeline_of(plan, ends, window, objective, progress)
     if query.by != STICKY:
-        otherwise = "became shorter" if query.by == "delay" else "came to cost less"
+        otherwise = "became shorter" if query.by == "delay" else "became cheaper"
         shown = best if step is None else best.on_grid(step)
         return TimelineAnswer(_timeline_json(shown, geometry_at, step, otherwise), shown, None)
     sticky = sticky_timeline(best, query.stay_percent / 100)
-    otherwise = f"the one before came to be {query.stay_percent:g}% longer than the best"
+    otherwise = f"the previous path became {query.stay_percent:g}% longer than the best"
     shown = sticky if step is None else sticky.on_grid(step)
     answer = _timeline_json(shown, geometry_at, step, otherwise)
     answer |= {"by": STICKY, "stay_percent": query.stay_percent}
@@ -254,9 +281,11 @@ def answer_timeline(
 def _timeline_json(
     timeline: Timeline, geometry_at: LinkGeometrySource, step: Duration | None, otherwise: str
 ) -> dict[str, Any]:
-    """A timeline; with a step, one whose paths change on that grid alone.
+    """Convert a timeline to JSON, with the reason for each change and round-trip statistics.
 
-    `otherwise` is the reason of a change where no contact began or ended.
+    Args:
+        step: The interval at which the timeline was sampled, or None if it is exact.
+        otherwise: The reason to give for a change at which no contact began or ended.
     """
     samples = samples_of(timeline, step)
     plan = timeline.plan
@@ -267,7 +296,7 @@ def _timeline_json(
     hops = [len(interval.path) - 1 for interval in timeline.intervals if interval.path]
     pairs = zip(timeline.intervals, reasons, strict=True)
     rows = [_change_json(timeline, interval, why, step or 1) for interval, why in pairs]
-    # Extremes mostly lie where a path begins or ends, which is between two samples.
+    # The extremes usually occur where a path begins or ends, which the samples would miss.
     ends = (row[key] for row in rows for key in ("rtt_ms", "rtt_end_ms"))
     rtts = [ms for ms in (*ends, samples.least_ms, samples.most_ms) if ms is not None]
     return {
@@ -296,7 +325,7 @@ def _timeline_json(
 
 
 def samples_json(timeline: Timeline, step: Duration) -> Iterator[dict[str, Any]]:
-    """The path and its round trip at every step."""
+    """Yield the path and its round-trip time at every `step` of a timeline, as JSON objects."""
     samples = samples_of(timeline, step)
     names = timeline.plan.names
     for at, rtt_ns in zip(samples.instants.tolist(), samples.rtt_ns.tolist(), strict=True):
@@ -312,7 +341,7 @@ def samples_json(timeline: Timeline, step: Duration) -> Iterator[dict[str, Any]]
 def _change_json(
     timeline: Timeline, interval: PathInterval, why: str, step: Duration
 ) -> dict[str, Any]:
-    """With the round trips at the first and the last step of an interval."""
+    """Convert one interval to JSON, with the round-trip times at its first and last step."""
     plan = timeline.plan
     begin = interval.begin
     rtts: list[float | None] = [None, None]
@@ -348,7 +377,7 @@ def _route_json(plan: ContactPlan, route: SnapshotRoute) -> dict[str, Any]:
 def _explanation_json(
     plan: ContactPlan, explanation: RouteExplanation, at: Instant
 ) -> dict[str, Any]:
-    """An explanation; its contacts are those of the route's links, in order."""
+    """Convert an explanation to JSON. Savings and differences are round-trip times."""
     route = explanation.route
     names = plan.names
     contacts = []
@@ -400,12 +429,17 @@ def _seconds(length: Duration) -> float:
 
 
 def parse_bytes(text: str) -> int:
-    """`10GB`, `64 MiB` or `1500` as bytes. Raises InputError "bad-size"."""
+    """Parse a size such as `10GB`, `64 MiB` or `1500`, and return it in bytes.
+
+    Raises:
+        InputError: "bad-size" if the text is not a size from 1 to `BYTES_MAX` bytes.
+    """
     match = _SIZE.fullmatch(text.strip())
     unit = _UNITS.get(match[2]) if match else None
     size = round(Decimal(match[1]) * unit) if match and unit else 0
     if not 0 < size <= BYTES_MAX:
-        message = f"{text!r} is no size: 1500, 64MiB, 10GB... (units: {', '.join(_UNITS)[2:]})"
+        units = ", ".join(_UNITS)[2:]
+        message = f"{text!r} is not a valid size; write 1500, 64MiB or 10GB (units: {units})"
         raise InputError("bad-size", message)
     return size
 
@@ -413,9 +447,10 @@ def parse_bytes(text: str) -> int:
 def transfer_json(
     plan: ContactPlan, ends: tuple[int, int], at: Instant, size_bytes: int
 ) -> dict[str, Any]:
-    """The earliest arrival of a whole file, forwarded from site to site, or why there is none.
+    """Return, as JSON, the earliest arrival of a whole file or the reason why it cannot arrive.
 
-    Each site has all of it before it sends it on, over one contact that lasts long enough.
+    The transfer is store and forward: each site receives the whole file, then sends it on within a
+    single contact that lasts long enough.
     """
     source, target = ends
     tree = earliest_arrival(plan, source, at, target=target, size_bytes=size_bytes)
@@ -445,7 +480,7 @@ def transfer_json(
 
 
 def _why_no_transfer(plan: ContactPlan, ends: tuple[int, int], at: Instant, size_bytes: int) -> str:
-    """The end that is too narrow for it, if one is."""
+    """Explain why a file cannot arrive, naming an end whose contacts are all too small, if any."""
     for site in ends:
         most = max(
             (
@@ -459,5 +494,5 @@ def _why_no_transfer(plan: ContactPlan, ends: tuple[int, int], at: Instant, size
             until = format_time(plan.end)
             name = plan.names[site]
             amount = f"{most / 10**9:.4g} GB"
-            return f"no contact of {name} until {until} carries more than {amount}"
-    return f"no path carries so much at once until {format_time(plan.end)}, as far as is predicted"
+            return f"no contact of {name} before {until} can carry more than {amount}"
+    return f"no path can carry the whole file before the plan ends at {format_time(plan.end)}"

@@ -1,6 +1,6 @@
-"""Which satellites serve a region: those over it now and next, and the nearest at each second.
+"""Predicts which satellites cover a region: now, later, and the nearest one at each second.
 
-`region_coverage` answers a `RegionQuery` from a sky and a link policy alone.
+`region_coverage` answers a `RegionQuery` from a constellation and a link policy, without a daemon.
 """
 
 from __future__ import annotations
@@ -33,27 +33,34 @@ from protocols.types import MILLISECOND, SECOND, Duration, Instant, light_time
 Json: TypeAlias = dict[str, Any]
 
 RADIUS_KM = 1_000.0
+"""Default radius of a region."""
 
 
 class RegionQuery(msgspec.Struct, frozen=True):
-    """A region as a person names it: around a city or point, which may move as a ship does."""
+    """A circular region around a city or a point, which may move at a constant speed."""
 
     place: Annotated[str, msgspec.Meta(min_length=1)]
-    """A city, or latitude and longitude."""
+    """Centre of the region: the name of a city, or a latitude and longitude."""
     radius_km: float = RADIUS_KM
+    """Radius of the region, up to 20,040 km."""
     speed_km_h: float = 0.0
-    """Of a place that moves, as a ship."""
+    """Speed at which the centre moves, such as that of a ship. 0 for a fixed region."""
     heading_deg: float = 0.0
-    """Clockwise from north."""
+    """Direction in which the centre moves, in degrees clockwise from north."""
     span: str = msgspec.field(default="1h", name="for")
-    """How far ahead."""
+    """Period to predict, such as `1h`."""
 
     def region(self, at: Instant) -> RegionSpec:
-        """The region as it is from an instant on. Raises as `point_of`, and "bad-region"."""
+        """Validate the query and return its region. A moving region is at `place` at time `at`.
+
+        Raises:
+            InputError: "bad-region" if the radius, speed or heading is out of range. Errors of
+                `point_of` for an unknown or invalid place are passed on.
+        """
         point = point_of(self.place)
         good = 0 < self.radius_km <= 20_040 and 0 <= self.speed_km_h <= 2_000
         if not good or not 0 <= self.heading_deg <= 360:
-            message = "a region has a radius of up to 20,040 km, a speed of up to 2,000 km/h, "
+            message = "a region needs a radius of up to 20,040 km, a speed of up to 2,000 km/h, "
             raise InputError("bad-region", message + "and a heading of 0 to 360 degrees")
         still = RegionSpec(point.latitude_deg, point.longitude_deg, self.radius_km)
         if not self.speed_km_h:
@@ -61,33 +68,40 @@ class RegionQuery(msgspec.Struct, frozen=True):
         return replace(still, speed_km_h=self.speed_km_h, heading_deg=self.heading_deg, at=at)
 
     def length(self) -> Duration:
-        """How long to predict for. Raises InputError "bad-duration"."""
+        """Return the period to predict, in nanoseconds.
+
+        Raises:
+            InputError: "bad-duration" if the period is invalid, zero or too long.
+        """
         length = parse_duration(self.span)
         if not 0 < length <= SPAN_MAX_NS:
             raise InputError(
-                "bad-duration", f"a region is predicted for up to {SPAN_MAX_NS // DAY}d at a time"
+                "bad-duration",
+                f"the period must be longer than 0 and at most {SPAN_MAX_NS // DAY}d",
             )
         return length
 
 
 @dataclass(frozen=True, slots=True)
 class NearestSite:
-    """The satellite nearest to the centre of a region for a while; None: there is none."""
+    """An interval in which one satellite is the nearest to the centre of a region."""
 
     begin: Instant
     finish: Instant
     site: int | None
+    """The satellite, or None if none is over the region or visible from its centre."""
     inside: bool
-    """Whether it is over the region; otherwise it is in sight from the centre."""
+    """True if the satellite is over the region, False if it is only visible from the centre."""
     range_km: float
-    """At the beginning."""
+    """Distance from the centre to the satellite at the start of the interval."""
 
 
 def region_coverage(sky: Sky, policy: LinkPolicy, query: RegionQuery, now: Instant) -> Json:
-    """The satellites that serve a region from an instant on, in the keys of the API.
+    """Return the satellites that cover a region from `now` on, as the API's JSON object.
 
-    `nearest` is for a client on the ground: the satellite to link with, and from when on. While
-    none is over the region it is one outside that the policy allows a station there to link with.
+    The list "nearest" tells a client on the ground which satellite to link to, and when. While no
+    satellite is over the region, it names one outside the region that the link policy allows a
+    station at the centre to use.
     """
     region = query.region(now)
     end = now + query.length()
@@ -131,9 +145,11 @@ def nearest_sites(
     choices: tuple[list[CoverageInterval], list[CoverageInterval]],
     span: tuple[Instant, Instant],
 ) -> list[NearestSite]:
-    """The satellite nearest to the centre of a region at each second of a span.
+    """Find the satellite nearest to a region's centre at each second of `span`, as intervals.
 
-    `choices` are the satellites over it, and those in sight, which count while none is over it.
+    Args:
+        choices: The passes over the region, and the passes that are visible from its centre. The
+            second list is used only while no satellite is over the region.
     """
     instants = np.arange(*span, SECOND)
     best_km = np.full(instants.size, np.inf)
@@ -167,7 +183,7 @@ def nearest_sites(
 
 
 def _stay(sky: Sky, stay: CoverageInterval, span: tuple[Instant, Instant]) -> Json:
-    """A satellite over the region; no `begin` before the span, and no `finish` after it."""
+    """Convert one pass over a region to JSON. A "begin" or "finish" outside `span` is None."""
     begin = max(stay.begin, span[0])
     finish = min(stay.finish, span[1])
     return {

@@ -1,7 +1,7 @@
-"""Searches that a router keeps for the departures of one tick.
+"""A router's cache of route searches, which is valid for one tick of one second.
 
-`RouteCache` holds the trees of the tick, and the `Delays` that are read off them: how far every
-node is from one of them.
+`RouteCache` holds the search trees of the current tick. `Delays` presents one tree as a mapping
+from each node to its delay from the root.
 """
 
 from __future__ import annotations
@@ -19,20 +19,26 @@ from meshd.routing.node_index import NodeIndex
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 TREE_TICK_NS = SECOND
-"""A search serves departures for this long: light times move by at most 50 us in it."""
+"""Time for which a cached search is reused. Light times change by at most 50 us in it."""
 
 TREES_MAX = 64
+"""Maximum number of cached full search trees, and also of delay maps and departure times."""
+
 PATHS_MAX = 1_024
+"""Maximum number of cached searches for a single destination."""
 
 DeadLinks: TypeAlias = tuple[tuple[NodeId, NodeId], ...]
-"""Links that a packet has met dead on its way, besides those that the router knows."""
+"""Links that a packet found dead on its path, in addition to those that the router knows of."""
 
 K = TypeVar("K", bound=Hashable)
 V = TypeVar("V")
 
 
 class RouteCache:
-    """The searches of a tick, and the instant of its first departure. Bounded: the oldest go."""
+    """The route searches of the current one-second tick, and the departure time that they use.
+
+    Each cache is bounded and evicts its oldest entry.
+    """
 
     def __init__(self) -> None:
         self._trees: dict[int, ArrivalTree] = {}
@@ -42,21 +48,24 @@ class RouteCache:
         self._tick: Instant = 0
 
     def clear(self) -> None:
-        """The graph has changed."""
+        """Discard all cached searches, for example because the graph has changed."""
         self._trees.clear()
         self._delays.clear()
         self._paths.clear()
         self._departures.clear()
 
     def advance(self, now: Instant) -> None:
-        """Clear all when another tick has begun: light times have moved."""
+        """Clear the cache if `now` is in a different tick, because light times have changed."""
         tick = now - now % TREE_TICK_NS
         if tick != self._tick:
             self._tick = tick
             self.clear()
 
     def departure_time(self, now: Instant, dead: DeadLinks) -> Instant:
-        """The first departure of this tick around these dead links."""
+        """Return the start time for this tick's searches that avoid the given dead links.
+
+        The first call in a tick sets it to `now`, and later calls return the same instant.
+        """
         self.advance(now)
         start = self._departures.setdefault(dead, now)
         if len(self._departures) > TREES_MAX:
@@ -66,15 +75,19 @@ class RouteCache:
     def path_tree(
         self, key: tuple[int, int, DeadLinks], search: Callable[[], ArrivalTree]
     ) -> ArrivalTree:
-        """The path from here to a vertex, for a size and around dead links."""
+        """Return the cached search for one destination, calling `search` on a cache miss.
+
+        Args:
+            key: The destination vertex, the packet's size in bytes, and the dead links to avoid.
+        """
         return _cached(self._paths, key, search, PATHS_MAX)
 
     def tree(self, root: int, search: Callable[[], ArrivalTree]) -> ArrivalTree:
-        """The paths from a vertex to all others."""
+        """Return the cached paths from `root` to all vertices, calling `search` on a cache miss."""
         return _cached(self._trees, root, search, TREES_MAX)
 
     def delays(self, root: int, count: Callable[[], Delays]) -> Delays:
-        """The delays from a vertex to all nodes."""
+        """Return the cached delays from `root` to all nodes, calling `count` on a cache miss."""
         return _cached(self._delays, root, count, TREES_MAX)
 
 
@@ -88,10 +101,13 @@ def _cached(cache: dict[K, V], key: K, make: Callable[[], V], count_max: int) ->
 
 
 class Delays(Mapping[NodeId, Duration]):
-    """By node, nanoseconds from the root, waits included; nodes out of reach are not in it."""
+    """A mapping from each reachable node to its one-way delay from a root node, in nanoseconds.
+
+    Delays include waits for contacts. Unreachable nodes are not in the mapping.
+    """
 
     def __init__(self, index: NodeIndex, arrivals: IntArray, start: Instant) -> None:
-        """`arrivals` are by vertex, for a departure from the root at `start`."""
+        """Wrap the arrival times, indexed by vertex, of a departure from the root at `start`."""
         self._index = index
         self._vertex = index.vertex
         self._arrivals = arrivals
@@ -99,7 +115,7 @@ class Delays(Mapping[NodeId, Duration]):
 
     @cached_property
     def _when(self) -> list[Instant]:
-        """Python's own numbers are read ten times as fast one by one."""
+        """The arrival times as a list, whose items are ten times faster to read than an array's."""
         when: list[Instant] = self._arrivals.tolist()
         return when
 
@@ -110,7 +126,11 @@ class Delays(Mapping[NodeId, Duration]):
         return delay_ns
 
     def get(self, node: NodeId, default: Any = None) -> Any:
-        """Called for all candidates each second: by an exception it would take twice as long."""
+        """Return the delay to a node, or `default` if the node is unknown or unreachable.
+
+        Placement calls this for all candidates every second. The inherited `Mapping.get`, which
+        catches KeyError, would take twice as long.
+        """
         vertex = self._vertex.get(node, _FAR)
         when = self._when
         return when[vertex] - self._start if vertex < len(when) and when[vertex] < _FAR else default
@@ -122,7 +142,7 @@ class Delays(Mapping[NodeId, Duration]):
         return len(self.nearest())
 
     def nearest(self) -> list[NodeId]:
-        """All nodes in reach, the nearest first; equals by NodeId."""
+        """Return all reachable nodes, sorted by delay and then by node id."""
         nodes, vertices = self._index.ordered
         arrivals = self._arrivals.take(vertices, mode="clip")
         arrivals[vertices >= len(self._arrivals)] = FAR
@@ -132,6 +152,7 @@ class Delays(Mapping[NodeId, Duration]):
 
 
 _FAR = int(FAR)
+"""The arrival time `FAR` of an unreachable vertex, as a Python int for fast comparisons."""
 
 NOWHERE = Delays(NodeIndex({}, {}, frozenset()), np.zeros(0, np.int64), 0)
-"""From a node that is gone or not known."""
+"""The empty delay map, returned for a root node that is unknown or has been declared gone."""

@@ -1,8 +1,9 @@
-"""Next hops and predictions for one node: the contact plan, corrected by what has happened since.
+"""One node's router: chooses next hops and predicts paths by contact graph routing.
 
-The `Router` follows events: a new plan, who is at which site, links that differ from the plan. What
-it knows becomes an `Overlay` on the plan. `next_hop` answers for a packet, `predict` for a path
-between any two nodes, `delays_from` for the distances that placement needs.
+The `Router` handles events about a new contact plan, the node at each site, and links that differ
+from the plan. It combines the differences into an `Overlay` on the plan. `next_hop` routes a
+packet, `predict` finds the path between any two nodes, and `delays_from` gives the delays that
+placement needs.
 """
 
 from __future__ import annotations
@@ -50,22 +51,27 @@ from protocols.tag import tag_of
 from protocols.types import HOUR, Duration, Instant, NodeId
 
 LINK_STATE_TTL_NS = 24 * HOUR
+"""Lifetime of the gossiped statement that lists a node's standing and failed links."""
 
 
 @dataclass(frozen=True, slots=True)
 class NextHop:
-    """Hand the packet to `node`, not before `depart`; it reaches its destination at `arrive`."""
+    """A forwarding decision: send the packet to the neighbour `node`, no earlier than `depart`."""
 
     node: NodeId
     depart: Instant
     arrive: Instant
+    """Predicted arrival at the destination, or only at `node` if a user's rule chose the hop."""
     hop_ns: Duration
+    """Time for this one hop: the transmission plus the link's delay."""
     path: tuple[int, ...] = ()
-    """The sites from `node` on, where a user's rule has chosen them all."""
+    """The sites from `node` onwards, if a user's rule chose the whole path. Otherwise empty."""
 
 
 @dataclass(frozen=True, slots=True)
 class PredictedHop:
+    """One hop of a predicted path: it leaves at `depart` and reaches `node` at `arrive`."""
+
     node: NodeId
     depart: Instant
     arrive: Instant
@@ -73,7 +79,7 @@ class PredictedHop:
 
 @dataclass(frozen=True, slots=True)
 class Prediction:
-    """The best path from one node to another for a departure at `at`."""
+    """The predicted path of a packet that is ready to leave `source` at `at`."""
 
     at: Instant
     source: NodeId
@@ -89,27 +95,33 @@ class Prediction:
 
 
 class Router:
-    """Knows the plan, the node at each site, and the links that differ from the plan."""
+    """The state machine that keeps one node's view of the network and computes routes over it.
+
+    It tracks the contact plan, the node at each site, and the links that differ from the plan.
+    """
 
     def __init__(self, me: NodeId, pace: int = 1) -> None:
         self._me = me
         self.pace = pace
-        """Mission time over real time: the faster it goes, the longer all wait for software."""
+        """Ratio of mission time to real time.
+
+        Timeouts that allow for software delays are multiplied by it.
+        """
         self.plan: ContactPlan | None = None
         self._members: dict[NodeId, Member] = {}
-        """Nodes that are not in the roster, or have signed something else since."""
+        """Members that are not in the roster, or that have since signed a different presence."""
         self.members: Mapping[NodeId, Member] = self._members
         self._sites = SiteDirectory(self.members)
         self._roster = EMPTY_ROSTER
         self._tags = TagDirectory(me)
         self._link_states: dict[NodeId, LinkState] = {}
-        """What other nodes have published of their links."""
+        """The latest link state that each node has published."""
         self._standing: dict[NodeId, Duration] = {}
-        """Neighbours over links that are in no plan, and the links' delays."""
+        """One-way delay to each neighbour that is connected by a standing (unplanned) link."""
         self._down: dict[NodeId, Instant] = {}
-        """Neighbours whose planned link is down, and when its contact ends."""
+        """Neighbours whose planned link has failed, each with the end of its current contact."""
         self._verdicts: dict[NodeId, str] = {}
-        """Nodes that are suspect or gone."""
+        """The verdict, "suspect" or "gone", on each node that is not considered alive."""
         self._node_index: NodeIndex | None = None
         self._overlay: Overlay | None = None
         self._cache = RouteCache()
@@ -119,6 +131,12 @@ class Router:
     # --- events ---------------------------------------------------------------------------------
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
+        """Apply an event to the view of the network.
+
+        Returns:
+            `RoutesChanged` if routes may now differ, and `Publish` if this node's link state has to
+                be gossiped.
+        """
         match event:
             case PlanLoaded(plan=plan):
                 self.plan = plan
@@ -129,7 +147,7 @@ class Router:
                     return []
             case StatementAccepted(author=author, body=LinkState() as state):
                 if author == self._me and state != self._link_state():
-                    return [self._publish()]  # published before this node started anew
+                    return [self._publish()]  # replace a stale state from before a restart
                 if self._link_states.get(author) == state:
                     return []
                 self._link_states[author] = state
@@ -150,10 +168,11 @@ class Router:
         return self._routes_changed()
 
     def next_deadline(self) -> Instant | None:
+        """Return when the first contact of a failed link ends, or None if no link is down."""
         return min(self._down.values(), default=None)
 
     def _verdict_changed(self, node: NodeId, verdict: str) -> list[Effect]:
-        """No path leads over a node that is gone."""
+        """Record a membership verdict. Routes avoid a node that is gone, but not a suspect one."""
         before = self._verdicts.pop(node, "alive")
         if verdict != "alive":
             self._verdicts[node] = verdict
@@ -169,10 +188,10 @@ class Router:
             self._sites.update(member, roster.members.get(member.node))
 
     def _update_member(self, member: Member) -> bool:
-        """Whether a node's presence differs from what was known of it."""
+        """Record a node's presence, and return whether it changes the node's details or site."""
         known = self.members.get(member.node)
         same = known is not None and known.presence == member.presence
-        # Before the update: the latest claim takes a site, so a repeated one may be news.
+        # Check before updating: the latest claim wins a site, so a repeat can change its occupant.
         site = member.presence.site
         same = same and (not site or self._sites.has(member.node, site))
         if not same or member.node in self._members or not self._roster.agrees(member):
@@ -182,13 +201,14 @@ class Router:
         return not same
 
     def _remove_member(self, node: NodeId) -> None:
-        """Forget its presence and its links: no path leads over it."""
+        """Forget a node's presence and link state, so that no route uses the node."""
         member = self._members.pop(node, None)
         if member is not None:
             self._sites.remove(member)
         self._link_states.pop(node, None)
 
     def _link_changed(self, event: LinkReady | LinkLost, now: Instant) -> list[Effect]:
+        """Record that a link of this node came up or went down, and publish any deviation."""
         before = (dict(self._standing), dict(self._down))
         self._tags.add(node := event.node)
         match event:
@@ -206,6 +226,7 @@ class Router:
         return [self._publish(), *self._links_changed(node)]
 
     def _forget_ended(self, now: Instant) -> list[Effect]:
+        """Stop reporting links as down once their contacts have ended."""
         ended = [node for node, until in self._down.items() if until <= now]
         if not ended:
             return []
@@ -222,7 +243,10 @@ class Router:
         return LinkState(standing[:STANDING_MAX], down[:STANDING_MAX])
 
     def _links_changed(self, node: NodeId, standing: Iterable[StandingLink] = ()) -> list[Effect]:
-        """A node has other links: the index of nodes holds, unless one of them is new to it."""
+        """Invalidate routes after a node's links changed.
+
+        The node index is invalidated only if it lacks the node or one of its standing peers.
+        """
         if self._node_index is not None:
             ends = (node, *(peer for peer, _ in self._tags.ends(standing)))
             if any(node not in self._node_index.vertex for node in ends):
@@ -238,7 +262,10 @@ class Router:
 
     @property
     def node_index(self) -> NodeIndex:
-        """Made when first needed after a change: a mesh that starts learns much at once."""
+        """The mapping between nodes and graph vertices.
+
+        It is rebuilt lazily, because a starting mesh delivers many changes at once.
+        """
         if self._node_index is None:
             # Ends of standing links need a vertex though their presence may not be known yet.
             states = self._link_states.values()
@@ -250,7 +277,7 @@ class Router:
 
     @property
     def overlay(self) -> Overlay:
-        """What of the graph differs from the plan, as far as this node knows."""
+        """The differences between the contact plan and the network, as far as this node knows."""
         if self._overlay is None:
             index = self.node_index
             vertex = index.vertex
@@ -274,7 +301,7 @@ class Router:
     # --- nodes and sites ------------------------------------------------------------------------
 
     def site(self, node: NodeId) -> int | None:
-        """The node's site in the plan, or None for a node without an orbit."""
+        """Return the index of a node's site in the plan, or None if the node occupies none."""
         member = self.members.get(node) if self.plan else None
         if self.plan is None or member is None:
             return None
@@ -282,15 +309,16 @@ class Router:
         return self.plan.site_of(site) if self._sites.has(node, site) else None
 
     def node_at(self, site: int) -> NodeId | None:
-        """The node at a site of the plan."""
+        """Return the node that occupies a site of the plan, or None if the site is vacant."""
         return self._sites.at(self.plan.names[site]) if self.plan else None
 
     def name_of(self, node: NodeId) -> str:
+        """Return a node's name, or its id if its presence is not known."""
         member = self.members.get(node)
         return member.presence.name if member else node
 
     def tagged(self, tags: Iterable[int]) -> list[NodeId]:
-        """The nodes of these tags, without those that are not known yet."""
+        """Return the nodes that have these short tags, skipping tags that are not known yet."""
         return self._tags.resolve(tags)
 
     @property
@@ -298,21 +326,21 @@ class Router:
         return self._roster
 
     def unknown_among(self, nodes: frozenset[NodeId]) -> frozenset[NodeId]:
-        """Those of these nodes whose presence is not known."""
+        """Return the subset of `nodes` whose presence this router has not seen."""
         return nodes.difference(self._roster.members).difference(self._members)
 
     @property
     def suspects(self) -> Set[NodeId]:
-        """Nodes that are suspect or gone."""
+        """The nodes that are suspected of having failed or have been declared gone."""
         return self._verdicts.keys()
 
     @property
     def missing_neighbours(self) -> tuple[NodeId, ...]:
-        """Neighbours that the plan promises and that have no link."""
+        """The neighbours whose link is down although their planned contact is still open."""
         return tuple(sorted(self._down))
 
     def contact(self, node: NodeId, now: Instant) -> Contact | None:
-        """The contact with a neighbour that is open now."""
+        """Return the planned contact with a neighbour that is open at `now`, or None."""
         a = self.site(self._me)
         b = self.site(node)
         if self.plan is None or a is None or b is None:
@@ -320,7 +348,7 @@ class Router:
         return self.plan.open_contact(a, b, now)
 
     def contact_end(self, node: NodeId, now: Instant) -> Instant | None:
-        """When the contact with a neighbour that is open now ends; None outside any contact."""
+        """Return when the current contact with a neighbour ends, or None if none is open."""
         contact = self.contact(node, now)
         return contact.finish if contact else None
 
@@ -329,14 +357,16 @@ class Router:
     def next_hop(
         self, destination: NodeId, now: Instant, dead: DeadLinks = (), size_bytes: int = 0
     ) -> NextHop | None:
-        """First hop of the earliest arrival from here, or None when the plan has no path.
+        """Return the first hop of the earliest-arrival route to `destination`, or None if none.
 
-        With a size, over contacts that last long enough for it.
+        Args:
+            dead: Links that the packet has found dead, which the route must avoid.
+            size_bytes: Size of the packet. Only contacts that last long enough to send it are used.
         """
         vertex = self.node_index.vertex.get(destination)
         if vertex is None:
             return None
-        # The tree is that of the first departure of this tick.
+        # All packets of a tick reuse the search for the tick's first departure.
         start = self._cache.departure_time(now, dead)
         tree = self._cache.path_tree(
             (vertex, size_bytes, dead), lambda: self._search(vertex, start, dead, size_bytes)
@@ -357,7 +387,10 @@ class Router:
         )
 
     def is_ruled(self, source: NodeId, destination: NodeId) -> bool:
-        """Whether a user's rule routes between two nodes: it knows the sites of the plan alone."""
+        """Return whether a user's routing rule, instead of the built-in one, applies to two nodes.
+
+        A user's rule knows only the sites of the plan, so both nodes must occupy one.
+        """
         if self.plan is None or self.plan.routing is None:
             return False
         return None not in (self.site(source), self.site(destination))
@@ -365,8 +398,16 @@ class Router:
     def ruled_hop(
         self, packet: Packet, now: Instant, queued: Mapping[NodeId, int]
     ) -> NextHop | None:
-        """The next hop by the user's rule; `arrive` is the arrival there. `queued` are the bytes
-        held for each neighbour. Raises InputError "bad-function".
+        """Return the next hop that the user's routing rule chooses, or None if the packet must
+        wait.
+
+        The result's `arrive` is the arrival at that neighbour, not at the destination.
+
+        Args:
+            queued: The number of bytes that this node holds for each neighbour.
+
+        Raises:
+            InputError: "bad-function" if the rule fails or returns an invalid value.
         """
         rule = rule_of(self.plan)
         index = self.node_index
@@ -381,7 +422,7 @@ class Router:
         return NextHop(index.node[hop.node], hop.depart, hop.arrive, hop.arrive - hop.depart, path)
 
     def _still_open(self, hop: ArrivalHop, now: Instant, size_bytes: int) -> bool:
-        """Whether a cached first hop, from earlier in the tick, can still be taken."""
+        """Return whether a first hop that was cached earlier in the tick can still be taken."""
         if hop.standing:
             return True
         here = self.node_index.vertex[self._me]
@@ -396,6 +437,7 @@ class Router:
         return earliest_arrival_at(self.plan, here, start, self._without(dead), target, size_bytes)
 
     def _without(self, dead: DeadLinks) -> Overlay:
+        """Return this node's overlay with the given dead links added."""
         overlay = self.overlay
         if not dead:
             return overlay
@@ -410,10 +452,17 @@ class Router:
         size_bytes: int = 0,
         dead: DeadLinks = (),
     ) -> Prediction | None:
-        """The earliest arrival between any two known nodes for a departure at `at`.
+        """Predict the path of a packet between any two known nodes, for a departure at `at`.
 
-        With a size its transmission counts too; without one, the first bit alone. Under a user's
-        rule it is the way by that rule.
+        The path is the earliest-arrival route, or the choice of the user's rule if one applies.
+
+        Args:
+            size_bytes: Adds the transmission time of this many bytes. With 0, the prediction is for
+                the first bit.
+            dead: Further links to avoid.
+
+        Returns:
+            None if either node is unknown or no path exists.
         """
         index = self.node_index
         a = index.vertex.get(source)
@@ -431,21 +480,27 @@ class Router:
         return Prediction(at, source, hops)
 
     def round_trip(self, destination: NodeId, at: Instant) -> tuple[Prediction, Prediction] | None:
-        """There and back again: the return leaves the instant the outbound arrives."""
+        """Predict the path to `destination` and that of an immediate reply.
+
+        Returns:
+            The outbound and the return prediction, or None if either path does not exist.
+        """
         there = self.predict(self._me, destination, at)
         back = self.predict(destination, self._me, there.arrive) if there else None
         return (there, back) if there and back else None
 
     def is_reachable(self, node: NodeId, now: Instant, wait_ns: Duration) -> bool:
-        """Whether a path leads to a node now that waits for contacts no longer than this."""
+        """Return whether the route to a node waits at most `wait_ns` in total for contacts."""
         path = None if self._is_cut_off(node) else self.predict(self._me, node, now)
         if path is None:
             return False
         return path.arrive - now - sum(hop.arrive - hop.depart for hop in path.hops) <= wait_ns
 
     def _is_cut_off(self, node: NodeId) -> bool:
-        """Whether no link is left that could lead to another node: a search for one that has died
-        would go through the whole mesh, and every node asks.
+        """Return whether every planned link that could lead to a node is unusable.
+
+        This is a shortcut for `is_reachable`. A search for a dead node would visit the whole mesh,
+        and every node would run it.
         """
         plan = self.plan
         overlay = self.overlay
@@ -463,28 +518,38 @@ class Router:
         )
 
     def standing_delay_ns(self, node: NodeId) -> Duration:
-        """The measured delay of a link to a neighbour that no plan has, one way; 0 without one."""
+        """Return the measured one-way delay of the standing link to a neighbour, or 0 if none."""
         return self._standing.get(node, 0)
 
     def note_departure(self, at: Instant) -> None:
-        """A packet has left without `next_hop`: searches of its tick start no later than it did."""
+        """Record that a packet left at `at` without a call to `next_hop`.
+
+        The cached searches of this tick then start no later than `at`, as if `next_hop` had been
+        called.
+        """
         self._cache.departure_time(at, ())
 
     def forget_searches(self) -> None:
-        """Drop cached searches: for queries about instants in no order."""
+        """Discard the cached searches. Call this between queries that are not in time order."""
         self._cache.clear()
 
     def table_request(self) -> TableRequest:
-        """All that a table of next hops from here needs, so that a thread can compute it."""
+        """Return the inputs for this node's forwarding table, so that a thread can compute it."""
         return TableRequest(self._me, self.plan, self.overlay, self.node_index.vertex)
 
     def first_hop_to(self, node: NodeId, now: Instant) -> NodeId | None:
-        """The neighbour on the earliest path; None for this node, and out of reach."""
+        """Return the neighbour through which the earliest-arrival route to `node` leads.
+
+        The result is None if `node` is this node or is unreachable.
+        """
         hop = self._tree(self._me, now).first_hop(self.node_index.vertex.get(node, -1))
         return None if hop is None else self.node_index.node[hop.node]
 
     def delays_from(self, node: NodeId, now: Instant) -> Delays:
-        """The delays from a node to every other."""
+        """Return the one-way delay from `node` to every reachable node, cached for this tick.
+
+        The mapping is empty if `node` is unknown or gone.
+        """
         vertex = self.node_index.vertex.get(node)
         if vertex is None or self._verdicts.get(node) == "gone":
             return NOWHERE
@@ -492,10 +557,10 @@ class Router:
         return self._cache.delays(vertex, lambda: self._delays(node, self._tree(node, now)))
 
     def peek_delays_from(self, node: NodeId, at: Instant) -> Delays:
-        """`delays_from` for calls between events: it caches no tree.
+        """Return the delays like `delays_from`, but without using or filling the search cache.
 
-        A cached tree would serve the events that follow, and a replay, in which the call is
-        missing, would search from another instant.
+        Use this outside event handling. A cached tree would be reused by later events, whereas a
+        replay, which lacks this call, would search from another instant and diverge.
         """
         vertex = self.node_index.vertex.get(node)
         if vertex is None or self._verdicts.get(node) == "gone":
@@ -503,14 +568,14 @@ class Router:
         return self._delays(node, earliest_arrival(self.plan, vertex, at, self.overlay))
 
     def _delays(self, node: NodeId, tree: ArrivalTree) -> Delays:
-        """Counted from the departure of the tree, which may be up to a tick old."""
+        """Convert a tree to delays, measured from its own departure, which may be a tick old."""
         when = tree.arrivals()
         start = int(when[self.node_index.vertex[node]])
         assert start < FAR
         return Delays(self.node_index, when, start)
 
     def _tree(self, root: NodeId, now: Instant) -> ArrivalTree:
-        """The paths from a node to all others, for its first departure of this tick."""
+        """Return the paths from `root` to all nodes, cached from its first search in this tick."""
         start = self._cache.departure_time(now, ()) if root == self._me else now
         self._cache.advance(now)
         vertex = self.node_index.vertex[root]

@@ -1,4 +1,4 @@
-"""What `meshd route` shows under a user's routing rule: a packet's way, once or at each step."""
+"""Answers `meshd route` under a user's routing rule, by tracing a packet once or at each step."""
 
 from __future__ import annotations
 
@@ -11,13 +11,20 @@ from protocols.errors import MeshError
 from protocols.types import SECOND, Instant
 
 RULE_STEP_NS = SECOND
-"""Nothing says when a rule will change its mind, so its timeline is sampled."""
+"""Default sampling interval of a timeline under a user's routing rule.
+
+The instants at which a rule changes its decision cannot be computed, so they have to be sampled.
+"""
 
 
 def route_by_rule(
     plan: ContactPlan, rule: OwnRule, ends: tuple[int, int], at: Instant
 ) -> RouteAnswer:
-    """There and back. Raises MeshError "no-route" with the place where the packet stays."""
+    """Trace a packet and its reply under a user's rule, and return the packet's route.
+
+    Raises:
+        MeshError: "no-route" if the packet does not arrive; the message says why.
+    """
     there = rule.follow(ends, at)
     if there.why:
         raise MeshError("no-route", f"no route: {there.why}")
@@ -30,7 +37,10 @@ def route_by_rule(
 def timeline_by_rule(
     plan: ContactPlan, rule: OwnRule, ends: tuple[int, int], steps: range, progress: Progress
 ) -> Timeline:
-    """The paths that are open at each step: one that waits for a contact counts as none."""
+    """Build a timeline by tracing a packet under a user's rule at each instant in `steps`.
+
+    A packet that does not arrive, or has to wait for a contact, counts as having no path.
+    """
     check_step(steps.step, steps.stop - steps.start)
     intervals = []
     for at in steps:

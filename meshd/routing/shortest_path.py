@@ -1,7 +1,8 @@
-"""The best path between two sites at an instant, over the links that are open then.
+"""Snapshot routing: the best path over the links that are open at one instant, without waiting.
 
-`snapshot_route` finds it and `snapshot_tree` those to all sites. An `Objective` says what is best:
-least delay, fewest hops or least energy. The cost of a path is the sum over its links.
+`snapshot_route` finds the path between two sites, and `snapshot_tree` the paths from one site to
+all others. An `Objective` defines the cost to minimise: delay, hops or energy. The cost of a path
+is the sum of the costs of its links.
 """
 
 from __future__ import annotations
@@ -25,17 +26,22 @@ from protocols.errors import InputError
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant, light_time
 
 NS_PER_KM = SECOND / SPEED_OF_LIGHT_KM_S
+"""Time that light takes to travel one kilometre in a vacuum."""
 
 ENERGY_RANGE_KM = 2_000.0
-"""At this range sending costs as much as being a hop: receiving, switching, pointing."""
+"""Range at which transmitting takes as much energy as the fixed part of a hop.
+
+The fixed part is receiving, switching and pointing.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Objective:
-    """The cost of a link with light time `l`: `hop + linear * l + square * l**2`.
+    """A cost function for routing. A link of light time `l` costs `hop + linear * l + square *
+    l**2`.
 
-    All are in nanoseconds, and no cost is less than the link's light time, so the straight line to
-    the target is a lower bound under every objective.
+    Light times and costs are in nanoseconds. No link costs less than its light time, so the
+    straight line to the target is an admissible A* heuristic for every objective.
     """
 
     name: str
@@ -44,30 +50,34 @@ class Objective:
     square: float
 
     def cost(self, light_ns: Any) -> Any:
-        """The cost of a link of this light time: a number or an array, as that is."""
+        """Return the cost of a link with this light time, or an array of costs for an array."""
         return self.hop + light_ns * (self.linear + self.square * light_ns)
 
     def whole_cost(self, light_ns: Duration) -> int:
-        """The cost in whole nanoseconds, so that every processor orders paths alike."""
+        """Return a link's cost rounded to an integer, so that all CPUs rank paths identically."""
         return light_ns if self is DELAY else round(self.cost(light_ns))
 
     def path_cost(self, light_ns: Iterable[Duration]) -> int:
-        """The cost of a path whose links have these light times."""
+        """Return the total integer cost of a path whose links have these light times."""
         return sum(map(self.whole_cost, light_ns))
 
     def costs(self, lengths: LengthBounds) -> tuple[FloatArray, FloatArray]:
-        """The costs of links at the begin and at the finish of a span, ns."""
+        """Return the cost of each link at the start and at the end of a time span, in ns."""
         begin = lengths.begin_km * NS_PER_KM
         finish = lengths.finish_km * NS_PER_KM
         return self.cost(begin), self.cost(finish)
 
     def curvature(self, lengths: LengthBounds) -> tuple[FloatArray, FloatArray]:
-        """How much at most the costs of links curve up and down over a span, ns / s^2 (both >= 0).
+        """Bound the second derivative of each link's cost over a time span.
 
-        A length's second derivative is (across^2 + along . pull) / length with `across` the
-        relative speed across the line: never less than -pull.
+        The second derivative of a link's length is `across^2 / length` plus the relative
+        acceleration along the link, where `across` is the relative speed across it. It is therefore
+        never less than minus the magnitude of that acceleration (`pull`).
+
+        Returns:
+            The largest upward and downward curvature of each link, in ns/s^2. Both are >= 0.
         """
-        least_km = np.maximum(lengths.least_km, 1e-9)  # as good as infinite, and no NaN follows
+        least_km = np.maximum(lengths.least_km, 1e-9)  # avoids a NaN from dividing by zero
         up = NS_PER_KM * (lengths.speed_km_s**2 / least_km + lengths.pull_km_s2)
         down = NS_PER_KM * lengths.pull_km_s2
         square = 2 * self.square * NS_PER_KM**2
@@ -78,37 +88,49 @@ class Objective:
 
 
 DELAY = Objective("delay", 0.0, 1.0, 0.0)
+"""The default objective, which minimises the total light time."""
 
 HOPS = Objective("hops", 1e10, 1.0, 0.0)
-"""A hop costs more than the light time of any path: of the paths with fewest hops the quickest."""
+"""The objective that minimises the number of hops, and then the light time.
+
+One hop costs more than the light time of any path.
+"""
 
 _ENERGY_NS = float(light_time(ENERGY_RANGE_KM))
+"""Fixed energy cost of a hop, expressed as the light time of `ENERGY_RANGE_KM`."""
+
 ENERGY = Objective("energy", _ENERGY_NS, 0.0, 1 / _ENERGY_NS)
-"""Light spreads, so sending over a link costs as the square of its range."""
+"""The objective that minimises energy: a fixed cost per hop, plus a cost for transmitting.
+
+A beam spreads, so the cost of transmitting grows with the square of the range.
+"""
 
 OBJECTIVES = {objective.name: objective for objective in (DELAY, HOPS, ENERGY)}
+"""The built-in objectives, keyed by the name that `--by` takes."""
 
 
 def objective_of(name: str) -> Objective:
-    """The objective of this name. Raises InputError "bad-objective"."""
+    """Return the objective with this name, ignoring case.
+
+    Raises:
+        InputError: "bad-objective" if the name is unknown.
+    """
     objective = OBJECTIVES.get(name.strip().lower())
     if objective is None:
         known = ", ".join(OBJECTIVES)
-        message = (
-            f"no objective is called {name!r}; write one of {known}, or stable over a timeline"
-        )
+        message = f"unknown objective {name!r}; use one of {known}, or stable with --timeline"
         raise InputError("bad-objective", message)
     return objective
 
 
 def energy_hops(cost_ns: float) -> float:
-    """An energy cost in units of what a hop costs without its sending."""
+    """Convert an `ENERGY` cost to multiples of the fixed cost of one hop."""
     return cost_ns / _ENERGY_NS
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotRoute:
-    """The shortest path between two sites at one instant, ends included, and its light time."""
+    """The best path between two sites at one instant, including both ends, and its light time."""
 
     source: int
     target: int
@@ -124,11 +146,14 @@ class SnapshotRoute:
 def snapshot_route(
     plan: ContactPlan, source: int, target: int, at: Instant, objective: Objective = DELAY
 ) -> SnapshotRoute | None:
-    """The path of least cost at an instant, relayed by satellites only, or None.
+    """Return the cheapest path over the links that are open at `at`, or None if there is none.
 
-    Costs are of the light times at `at`, summed in whole nanoseconds. Ties go to fewer hops, then
-    to lower sites, from the end backwards. For delay a kernel makes the whole tree sooner than
-    Python finds one path; other objectives take A* under the straight line to the target.
+    Only satellites relay. Link costs are computed from the light times at `at` and summed as
+    integers. Ties go to the path with fewer hops, then to lower site numbers, compared from the
+    target backwards.
+
+    For delay, the compiled kernel builds the whole tree faster than Python finds one path. Other
+    objectives use A*, with the straight line to the target as the heuristic.
     """
     graph = graph_of(plan) if objective is DELAY else None
     if graph is None:
@@ -139,13 +164,13 @@ def snapshot_route(
 
 
 def light_times(plan: ContactPlan, path: Sequence[int], at: Instant) -> list[Duration]:
-    """The light time of each link of a path at an instant."""
+    """Return the light time of each link of a path at one instant."""
     return [plan.light_time_ns(a, b, at) for a, b in pairwise(path)]
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class SnapshotTree:
-    """The paths of least light time from a source to all sites."""
+    """The shortest-path tree, by light time, from one source to all sites at one instant."""
 
     source: int
     at: Instant
@@ -153,26 +178,29 @@ class SnapshotTree:
 
     @property
     def length_ns(self) -> IntArray:
-        """By site; FAR for sites out of reach, where `hops` and `before` mean nothing."""
+        """Light time from the source to each site.
+
+        An unreachable site has `FAR`, and its entries in `hops` and `before` are meaningless.
+        """
         return self.labels.length
 
     @property
     def hops(self) -> IntArray:
-        """By site, the number of links to it."""
+        """Number of links on the path to each site."""
         return self.labels.hops
 
     @property
     def before(self) -> SiteArray:
-        """By site, the site before it on the path."""
+        """The predecessor of each site on its path from the source."""
         return self.labels.before
 
     def one_way_ns(self, target: int) -> Duration | None:
-        """Light time to a site, or None out of reach."""
+        """Return the light time along the path to `target`, or None if it is unreachable."""
         key = int(self.labels.key[target])
         return None if key == FAR else key >> HOP_BITS
 
     def path(self, target: int) -> tuple[int, ...]:
-        """The sites on the path, both ends included; empty out of reach."""
+        """Return the sites on the path to `target`, with both ends, or () if it is unreachable."""
         if self.one_way_ns(target) is None:
             return ()
         sites = [target]
@@ -182,10 +210,11 @@ class SnapshotTree:
 
 
 def snapshot_tree(graph: ContactMultigraph, source: int, at: Instant) -> SnapshotTree:
-    """The shortest paths from a site to all at an instant, relayed by satellites only.
+    """Return the shortest paths from `source` to all sites over the links that are open at `at`.
 
-    Lengths are light times at `at`, summed in whole nanoseconds. Ties go to fewer hops, then to
-    lower sites, from the end backwards.
+    Only satellites relay. Link lengths are the light times at `at`, summed in whole nanoseconds.
+    Ties go to the path with fewer hops, then to lower site numbers, compared from the end
+    backwards.
     """
     return SnapshotTree(source, at, bucket_search(snapshot_at(graph, at), source))
 
@@ -229,10 +258,11 @@ def _a_star(
 
 
 def _straight_line(plan: ContactPlan, target: int, at: Instant) -> Callable[[int], int]:
-    """A lower bound, in ns, of the path from a site to the target; 0 for a plan without positions.
+    """Return the A* heuristic: a function that bounds the cost from a site to `target`, in ns.
 
-    Light along the straight line less 1e-5 of it, so that over a link the bound falls by less than
-    the link's length, and A* settles each site once.
+    The bound is the straight-line light time, reduced by a factor of 1e-5. It therefore drops by
+    less than a link's length over any link, and A* settles each site only once. For a plan without
+    positions it is always 0.
     """
     trajectory = plan.trajectory
     if trajectory is None:

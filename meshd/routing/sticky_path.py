@@ -1,8 +1,9 @@
-"""A path that is kept while it is good enough: fewer changes, for a little delay.
+"""Path selection with hysteresis (`--by stable`): fewer path changes for a little more delay.
 
-Always taking the best path changes it often for little (Bhosale et al., PAM 2023: most paths are
-used for less than half of their life). A sticky path stays while it is open and its stretch over
-the best is within a bound; then the longest-lived of the paths within that bound follows.
+Always using the best path means switching often for little gain (Bhosale et al., PAM 2023: most
+paths are used for less than half of their lifetime). A sticky path is kept while it is open and its
+stretch over the best path is within a bound. It is then replaced by the path within that bound that
+stays open longest.
 """
 
 from __future__ import annotations
@@ -29,12 +30,15 @@ from protocols.errors import InputError
 from protocols.types import MILLISECOND, Instant
 
 STRETCH_MAX = 0.1
-"""By default a path may be 10% longer than the best."""
+"""Default fraction by which a sticky path may be longer than the best path: 10%."""
 
 
 @dataclass(frozen=True, slots=True)
 class StickinessCost:
-    """Changes of the sticky and the best path, and how much longer the sticky round trip is."""
+    """A comparison of a sticky timeline with the best one.
+
+    It counts the path changes in each, and gives the mean and maximum extra round-trip time.
+    """
 
     changes: int
     changes_best: int
@@ -43,13 +47,20 @@ class StickinessCost:
 
 
 def sticky_timeline(best: Timeline, stay: float = STRETCH_MAX) -> Timeline:
-    """Paths that are each kept while open and at most `1 + stay` times as long as the best.
+    """Derive a timeline that keeps each path for as long as it is open and short enough.
 
-    The instant when a path becomes too long is searched for in steps of 100 ms, then by halves to
-    1 ms. Raises InputError "bad-stay".
+    The moment at which a path becomes too long is found by sampling every 100 ms, and then by
+    bisection to 1 ms.
+
+    Args:
+        best: The timeline of the lowest-delay paths.
+        stay: The fraction by which a path may be longer than the best one.
+
+    Raises:
+        InputError: "bad-stay" if `stay` is not between 0 and 10.
     """
     if not 0 <= stay <= 10:
-        raise InputError("bad-stay", f"a path may be 0 to 1000% longer than the best, not {stay:%}")
+        raise InputError("bad-stay", f"--stay must be between 0 and 1000%, not {stay:%}")
     samples = samples_of(best)
     now = best.start
     intervals = list[PathInterval]()
@@ -65,7 +76,7 @@ def sticky_timeline(best: Timeline, stay: float = STRETCH_MAX) -> Timeline:
 
 
 def stickiness_cost(sticky: Timeline, best: Timeline) -> StickinessCost:
-    """What a sticky timeline costs against the best."""
+    """Compare the path changes and round-trip times of a sticky timeline with the best one."""
     extra = samples_of(sticky).rtt_ns - samples_of(best).rtt_ns
     extra = extra[~np.isnan(extra)] / MILLISECOND
     mean, most = (float(extra.mean()), float(extra.max())) if extra.size else (0.0, 0.0)
@@ -73,7 +84,11 @@ def stickiness_cost(sticky: Timeline, best: Timeline) -> StickinessCost:
 
 
 def longest_lived(best: Timeline, at: Instant, stay: float) -> Path:
-    """Of the paths at most `1 + stay` times as long as the best now, the one open for longest."""
+    """Return the path that stays open longest, among those that are short enough at `at`.
+
+    A path is short enough if it is at most `1 + stay` times as long as the best one. The path is
+    found by binary search over the end times of the open contacts.
+    """
     ends = (best.source, best.target)
     plan = best.plan
     kept = best.at(at).path
@@ -95,7 +110,7 @@ def longest_lived(best: Timeline, at: Instant, stay: float) -> Path:
 
 
 def open_until(plan: ContactPlan, path: Path, at: Instant) -> Instant:
-    """When the first of a path's contacts at an instant finishes."""
+    """Return when the first link of a path closes, given that the path is open at `at`."""
     contacts = [plan.open_contact(a, b, at) for a, b in pairwise(path)]
     return min((c.finish for c in contacts if c is not None), default=plan.end)
 
@@ -107,14 +122,14 @@ def route_over(
     rows: IntArray,
     objective: Objective = DELAY,
 ) -> SnapshotRoute | None:
-    """The best path at an instant over some contacts of a plan."""
+    """Return the best path at `at` that uses only the given rows of the plan, or None."""
     return snapshot_route(plan_with_rows(plan, rows), *ends, at, objective)
 
 
 def _good_until(
     best: Timeline, samples: RttSamples, path: Path, at: Instant, stay: float
 ) -> Instant:
-    """Until when a path is open and not too long."""
+    """Return when a path closes or exceeds `1 + stay` times the length of the best path."""
     end = min(best.end, open_until(best.plan, path, at))
     first, last = np.searchsorted(samples.instants, (at + 1, end))
     instants = samples.instants[first:last]

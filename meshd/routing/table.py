@@ -1,8 +1,9 @@
-"""The forwarding table of a node: the next hop to every other, from a single search.
+"""A node's forwarding table: the next hop to every other node, from a single search.
 
-For people and metrics. A daemon computes it in a thread beside its loop and replaces it whole, so
-all entries are of one instant. Packets do not use it: `Router.next_hop` searches for each at its
-own departure, since dead links that it has met and its size count too.
+The table is only for users and metrics. A daemon computes it in a worker thread and replaces it as
+a whole, so all entries refer to the same instant. Packets do not use it. `Router.next_hop` searches
+for each packet, because the route also depends on the packet's size and on the dead links that it
+has met.
 """
 
 from __future__ import annotations
@@ -18,12 +19,16 @@ from meshd.routing.own_rule import ruled_path
 from protocols.types import SECOND, Duration, Instant, NodeId
 
 VALID_NS: Duration = SECOND
-"""A table is shown for so long: light times move by less than 50 us in it."""
+"""Time for which a computed table is reused. Light times change by less than 50 us in it."""
 
 
 @dataclass(frozen=True, slots=True)
 class ForwardingEntry:
-    """Hand packets for `destination` to `node`, not before `depart`; they are there at `arrive`."""
+    """One row of a forwarding table.
+
+    Packets for `destination` go to the neighbour `node`, no earlier than `depart`. They reach the
+    destination at `arrive`, after `hops` links.
+    """
 
     destination: NodeId
     node: NodeId
@@ -34,7 +39,7 @@ class ForwardingEntry:
 
 @dataclass(frozen=True, slots=True)
 class ForwardingTable:
-    """The entries of a node for departures at an instant, in order of destination."""
+    """A node's next hops for packets that are ready at `at`, sorted by destination."""
 
     node: NodeId
     at: Instant
@@ -44,7 +49,7 @@ class ForwardingTable:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class TableRequest:
-    """All that a table follows from. Nothing in it changes, so a thread may compute it."""
+    """An immutable snapshot of the inputs of a forwarding table, safe to use in another thread."""
 
     node: NodeId
     plan: ContactPlan | None
@@ -52,13 +57,17 @@ class TableRequest:
     vertex: Mapping[NodeId, int]
 
     def same_as(self, other: TableRequest) -> bool:
-        """Whether both requests have the same table."""
+        """Return whether both requests have the same plan and overlay, and so the same table."""
         return self.plan is other.plan and self.overlay is other.overlay
 
     def best_relay(
         self, nodes: Iterable[NodeId], destination: NodeId, at: Instant
     ) -> NodeId | None:
-        """Which of some nodes reaches a destination first without this one."""
+        """Return the node among `nodes` that reaches `destination` first without using this node.
+
+        A node that is shutting down uses this to hand over its packets. The result is None if none
+        of the nodes has such a route.
+        """
         here = self.vertex[self.node]
         there = self.vertex.get(destination)
         if there is None:
@@ -74,7 +83,10 @@ class TableRequest:
         return min(arrivals)[1] if arrivals else None
 
     def table(self, at: Instant, size_bytes: int = 0) -> ForwardingTable:
-        """The earliest arrivals everywhere for packets that may leave at an instant."""
+        """Compute the forwarding table for packets of `size_bytes` that are ready at `at`.
+
+        Routes are by earliest arrival, or by the user's routing rule where one applies.
+        """
         source = self.vertex[self.node]
         tree = earliest_arrival(self.plan, source, at, self.overlay, None, size_bytes)
         first = first_hops(tree.labels, source)
@@ -88,8 +100,8 @@ class TableRequest:
             if self._is_ruled(source, vertex):
                 path = ruled_path(self.plan, (source, vertex), at, self.overlay, size_bytes)
                 if path:
-                    way = names[path[0].node], path[0].depart, path[-1].arrive, len(path)
-                    entries.append(ForwardingEntry(node, *way))
+                    route = names[path[0].node], path[0].depart, path[-1].arrive, len(path)
+                    entries.append(ForwardingEntry(node, *route))
                     continue
                 state = None
             if state is None:
@@ -102,5 +114,6 @@ class TableRequest:
         return ForwardingTable(self.node, at, tuple(entries), tuple(unreachable))
 
     def _is_ruled(self, *vertices: int) -> bool:
+        """Return whether the plan has a user's routing rule and all the vertices are its sites."""
         plan = self.plan
         return plan is not None and plan.routing is not None and max(vertices) < plan.n_sites

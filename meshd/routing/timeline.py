@@ -1,13 +1,16 @@
-"""Every change of the best path between two sites over a span, at its exact instant.
+"""Finds every change of the best path between two sites over a period, without sampling.
 
-`timeline_of` makes a `Timeline` of `PathInterval`s; `samples_of` reads round trips off it.
+`timeline_of` returns a `Timeline` of `PathInterval`s, and `samples_of` computes round-trip times
+along it.
 
-Nothing is sampled. Over a short window the cost of a link is a straight line but for a bounded
-curvature, so a path that leads at both ends by more than four errors of that line leads throughout.
-Only the few paths that do not can be best in between, and where they cross is found to a
-microsecond (`LowerEnvelope`). Contacts that open or close in a window count as open while these
-candidates are searched for, and as they are when the best of them is chosen: so only the edges that
-matter cost anything.
+The period is searched in short windows. Within a window, a link's cost is nearly linear in time,
+and its curvature bounds the error of linear interpolation. A path that leads at both ends of the
+window by more than four times that error leads throughout. Only the few paths that are closer than
+that can be the best in between, and `LowerEnvelope` finds their crossings to a microsecond.
+
+A contact that opens or closes within a window is treated as open while these candidates are
+collected. Its real times apply when the best candidate is chosen. Contacts that no candidate uses
+therefore cause no extra work.
 """
 
 from __future__ import annotations
@@ -31,36 +34,50 @@ from protocols.errors import InputError
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 
 STEPS_MAX = 2_000_000
+"""Maximum number of samples in one timeline."""
 
 SAMPLE_NS: Duration = 100 * MILLISECOND
-"""Between samples a round trip curves by less than 2 ns: 0.2 km / s^2 over 0.1 s."""
+"""Default interval at which round-trip times are sampled.
+
+A round-trip time deviates from a straight line by less than 2 ns in it (0.2 km/s^2 over 0.1 s).
+"""
 
 TIE_NS = 1e-3
-"""Costs as near as this are equal: 0.3 mm, above the noise of sums."""
+"""Difference below which two costs count as equal: 0.3 mm, which is above rounding noise."""
 
 PATHS_MAX = 64
-"""With more candidates than these a shorter window is searched."""
+"""Maximum number of candidate paths in a window. A window with more is shortened."""
 
 _FEW_PATHS = 12
-"""With so few candidates the next window may be longer."""
+"""Number of candidate paths up to which the next search window is made 50% longer."""
 
 _FIRST_WINDOW_NS = 4 * SECOND
-_EDGE_NS = 1_000  # a change of path is known to a microsecond
+"""Length of the first search window. Later ones adapt to the number of candidates."""
+
+_EDGE_NS = 1_000
+"""Precision to which the instant of a path change is found: one microsecond."""
+
 _HOPS_MAX = 1_024
+"""Maximum length of a candidate path, which sizes the buffer that the kernel fills."""
+
 _LEAST_COST_NS = 1e-6
-"""A cost less its curvature stays above 0, so that a search ends."""
+"""Floor for the lower bound on a link's cost. Costs must be positive for a search to end."""
 
 Span: TypeAlias = tuple[Instant, Instant]
 Path: TypeAlias = tuple[int, ...]
-"""The sites of a path, ends included."""
+"""The sites of a path, including both ends."""
 LinkPath: TypeAlias = tuple[int, ...]
-"""A path as links of a window."""
+"""A path given as indexes into the links of a `PlanWindow`."""
 Progress: TypeAlias = Callable[[Instant], None]
+"""A callback that receives the instant up to which a timeline has been computed."""
 
 
 @dataclass(frozen=True, slots=True)
 class PathInterval:
-    """[begin, finish), and the sites of the best path in it, ends included; empty without one."""
+    """An interval [begin, finish) in which one path is the best.
+
+    `path` lists the sites, including both ends, and is empty if the ends are not connected.
+    """
 
     begin: Instant
     finish: Instant
@@ -69,7 +86,9 @@ class PathInterval:
 
 @dataclass(frozen=True)
 class Timeline:
-    """The best paths from one site to another over [start, end): intervals without a gap."""
+    """The best path between two sites at every instant of [start, end), as consecutive
+    intervals.
+    """
 
     plan: ContactPlan
     source: int
@@ -90,13 +109,14 @@ class Timeline:
         return [interval.begin for interval in self.intervals]
 
     def at(self, instant: Instant) -> PathInterval:
-        """The interval that holds an instant of [start, end)."""
+        """Return the interval that contains `instant`, which must lie in [start, end)."""
         return self.intervals[bisect_right(self._begins, instant) - 1]
 
     def on_grid(self, step: Duration) -> Timeline:
-        """The paths at every `step` from the start on, each held until the next step.
+        """Return the timeline as sampled every `step`, with each path held until the next sample.
 
-        Raises InputError "bad-step".
+        Raises:
+            InputError: "bad-step" if the step is not positive or gives too many samples.
         """
         check_step(step, self.end - self.start)
         steps = range(self.start, self.end, step)
@@ -107,9 +127,14 @@ class Timeline:
 
 
 def check_step(step: Duration, length: Duration) -> None:
-    """Raises InputError "bad-step" for no step, and for more than STEPS_MAX in a span."""
+    """Validate a sampling interval for a period of the given length.
+
+    Raises:
+        InputError: "bad-step" if the step is not positive or gives more than `STEPS_MAX` samples.
+    """
     if step <= 0 or length // step > STEPS_MAX:
-        raise InputError("bad-step", f"a step is more than 0, and there are at most {STEPS_MAX}")
+        message = f"the step must be longer than 0 and give at most {STEPS_MAX:,} samples"
+        raise InputError("bad-step", message)
 
 
 def timeline_of(
@@ -119,16 +144,23 @@ def timeline_of(
     objective: Objective = DELAY,
     progress: Progress | None = None,
 ) -> Timeline:
-    """The timeline between two sites over a span inside the plan's window.
+    """Compute the best path between two sites at every instant of `span`.
 
-    Ties go to fewer hops, then to lower sites from the end backwards. A path that leads by less
-    than a microsecond may be left out. `progress` is called with the instants reached. A plan
-    without positions is taken to have constant light times in each contact. Raises InputError
-    "bad-window".
+    Ties go to the path with fewer hops, then to lower site numbers, compared from the target
+    backwards. A path that is the best for less than a microsecond may be omitted. If the plan has
+    no positions, light times are assumed to be constant during each contact.
+
+    Args:
+        progress: Called repeatedly with the instant that the search has reached.
+
+    Raises:
+        InputError: "bad-window" if the span is empty or not inside the plan's window.
     """
     start, end = span
     if not (plan.start <= start < end <= plan.end):
-        raise InputError("bad-window", "a timeline lies in its plan")
+        raise InputError(
+            "bad-window", "a timeline must be a non-empty span inside the contact plan"
+        )
     intervals = _intervals(plan, ends, span, objective, progress or (lambda at: None))
     return Timeline(plan, *ends, objective, merge_equal_paths(intervals))
 
@@ -140,10 +172,11 @@ def valid_until(
     end: Instant,
     objective: Objective = DELAY,
 ) -> Instant:
-    """The first instant after `at` when `snapshot_route` finds another path (or none).
+    """Return the first instant after `at` at which `snapshot_route` gives a different result.
 
-    `end` when it is the same up to then, as far as the plan goes. Where two paths cross slowly the
-    router, which counts whole nanoseconds, takes some milliseconds to tell them apart.
+    If the result does not change, return `end` or the end of the plan, whichever is earlier. Where
+    two costs cross slowly, this can differ from the exact crossing by a few milliseconds, because
+    `snapshot_route` rounds costs to whole nanoseconds.
     """
     end = min(end, plan.end)
 
@@ -162,7 +195,13 @@ def valid_until(
 def _router_change(
     path: Callable[[Instant], Path], before: Path, bounds: tuple[Instant, Instant, Instant]
 ) -> Instant:
-    """Where, near the middle of three bounds, the router's path is first another than before."""
+    """Find, to a millisecond, when `path(t)` stops returning `before`.
+
+    The change is bracketed with doubling steps and then bisected.
+
+    Args:
+        bounds: The earliest instant to try, the expected instant of the change, and the latest.
+    """
     first, change, last = bounds
     low = change - 1
     high = change
@@ -181,7 +220,7 @@ def _router_change(
 
 
 def merge_equal_paths(intervals: Iterable[PathInterval]) -> tuple[PathInterval, ...]:
-    """Intervals of one path that follow each other, as one."""
+    """Merge consecutive intervals that have the same path, and drop empty intervals."""
     merged: list[PathInterval] = []
     for interval in intervals:
         if merged and merged[-1].path == interval.path:
@@ -196,7 +235,10 @@ def merge_equal_paths(intervals: Iterable[PathInterval]) -> tuple[PathInterval, 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class RttSamples:
-    """The round trip (ns) and hops at even steps; NaN and 0 without a path."""
+    """Round-trip times (ns) and hop counts at evenly spaced instants of a timeline.
+
+    Where there is no path, the round-trip time is NaN and the hop count is 0.
+    """
 
     instants: IntArray
     rtt_ns: FloatArray
@@ -220,12 +262,19 @@ class RttSamples:
 
 
 def sample_step(timeline: Timeline) -> Duration:
-    """SAMPLE_NS, and beyond two days a multiple of it."""
+    """Return the default sampling interval for a timeline.
+
+    It is `SAMPLE_NS`, or a multiple of it for timelines of more than about two days.
+    """
     return SAMPLE_NS * (1 + (timeline.end - timeline.start) // (SAMPLE_NS * STEPS_MAX))
 
 
 def samples_of(timeline: Timeline, step: Duration | None = None) -> RttSamples:
-    """A timeline's round trips from its start on. Raises InputError "bad-step"."""
+    """Sample a timeline's round-trip time and hop count every `step`, from its start.
+
+    Raises:
+        InputError: "bad-step" if the step is not positive or gives too many samples.
+    """
     step = sample_step(timeline) if step is None else step
     check_step(step, timeline.end - timeline.start)
     instants = np.arange(timeline.start, timeline.end, step, dtype=np.int64)
@@ -240,7 +289,7 @@ def samples_of(timeline: Timeline, step: Duration | None = None) -> RttSamples:
 
 
 def path_light_ns(plan: ContactPlan, path: Path, instants: IntArray) -> FloatArray:
-    """Light time along a path at instants, whether or not its links are open then."""
+    """Return a path's one-way light time at each instant, whether or not its links are open."""
     total = np.zeros(instants.size)
     if plan.trajectory is None:
         for a, b in pairwise(path):
@@ -273,14 +322,17 @@ def _intervals(
 def _between_edges(
     plan: ContactPlan, ends: tuple[int, int], span: Span, objective: Objective
 ) -> Iterator[PathInterval]:
-    """Without motion a path changes only where a contact begins or finishes."""
+    """Yield the intervals for a plan without positions.
+
+    In such a plan the best path can change only when a contact begins or ends.
+    """
     for begin, finish in pairwise([span[0], *_inside(span, plan.begin, plan.finish), span[1]]):
         route = snapshot_route(plan, *ends, begin, objective)
         yield PathInterval(begin, finish, route.path if route else ())
 
 
 def _inside(span: Span, *edges: IntArray) -> list[Instant]:
-    """The edges of contacts that lie inside a span, in order."""
+    """Return the distinct instants in `edges` that lie strictly inside `span`, in order."""
     instants = np.unique(np.concatenate(edges))
     inside: list[Instant] = instants[(instants > span[0]) & (instants < span[1])].tolist()
     return inside
@@ -288,7 +340,7 @@ def _inside(span: Span, *edges: IntArray) -> list[Instant]:
 
 @dataclass(frozen=True, slots=True)
 class _Search:
-    """Windows one after another, each as long as its candidates are few."""
+    """Computes a timeline window by window, adapting the length to keep the candidate paths few."""
 
     plan: ContactPlan
     trajectory: Trajectory
@@ -319,11 +371,16 @@ class _Search:
             progress(now)
 
     def _best(self, window: PlanWindow, path: Path) -> tuple[list[PathInterval], int] | Instant:
-        """The best paths of a window and how many candidates there were, or where to cut it."""
+        """Find the best paths within one window, starting from the previous window's last `path`.
+
+        Returns:
+            The intervals and the number of candidate paths, or an earlier instant at which the
+                window must end if it is too long to solve.
+        """
         known = self._links_of(window, path)
         candidates = self._candidates(window, known) if known else None
         if candidates is None:
-            # The best path before the window need not be near the best in it.
+            # The previous path has closed or is far from the best, so find a new reference path.
             always_open = np.where(window.whole, window.costs[0], np.inf)
             shortest = window.paths_within(always_open, self.ends, None)
             if shortest == []:
@@ -335,12 +392,14 @@ class _Search:
         pieces = list(envelope.pieces())
         paths = [window.sites_of(candidates[n], self.ends[0]) if n >= 0 else () for _, n in pieces]
         spans = pairwise([*(begin for begin, _ in pieces), window.finish])
-        return [PathInterval(*span, sites) for span, sites in zip(spans, paths, strict=True)], len(
-            candidates
-        )
+        intervals = [PathInterval(*span, sites) for span, sites in zip(spans, paths, strict=True)]
+        return intervals, len(candidates)
 
     def _candidates(self, window: PlanWindow, known: LinkPath) -> list[LinkPath] | None:
-        """A known path, and all that may be better somewhere in the window; None: too many."""
+        """Return every path that may match or beat the path `known` at some time in the window.
+
+        The result is None if there are too many.
+        """
         paths: set[LinkPath] = set()
         links = list(known)
         for end in (0, 1):
@@ -349,11 +408,11 @@ class _Search:
             if near is None:
                 return None
             paths.update(near)
-        # Of equal paths the first is taken.
+        # Sort in tie-breaking order, because the first of several equal paths wins.
         return sorted(paths, key=lambda p: (len(p), window.sites_of(p, self.ends[0])[::-1]))
 
     def _links_of(self, window: PlanWindow, path: Path) -> LinkPath | None:
-        """The links of a path, if all are open in the whole window."""
+        """Convert a path to the window's link indexes, or None unless it is open throughout."""
         path_links = []
         for a, b in pairwise(path):
             low = min(a, b)
@@ -366,15 +425,21 @@ class _Search:
         return tuple(path_links) or None
 
     def _unreachable(self, window: PlanWindow) -> tuple[list[PathInterval], int] | Instant:
-        """No path is open all the time; if one may be for a part of it, the window is cut."""
+        """Handle a window in which no path is open throughout.
+
+        If a path may be open for a part of the window, the window is shortened. Otherwise the whole
+        window becomes one interval without a path.
+        """
         if window.paths_within(window.costs[0], self.ends, None) == []:
             return [PathInterval(window.begin, window.finish, ())], 0
         return self._cut(window)
 
     def _cut(self, window: PlanWindow) -> tuple[list[PathInterval], int] | Instant:
-        """Where to cut: at an edge of a contact that matters, else in half, for a quarter of slack.
+        """Return the instant at which to end a window that could not be solved.
 
-        When a window is a millisecond long its candidates are equal: the router's path is taken.
+        That is the first time at which a relevant contact begins or ends, or else the midpoint,
+        which quarters the curvature margin. A window of one millisecond is not split further: its
+        candidates are equally good, so the path from `snapshot_route` is returned for it.
         """
         shortest = window.paths_within(window.costs[0], self.ends, None)
         links = list(shortest[0]) if shortest else np.arange(window.links.a.size)
@@ -392,7 +457,7 @@ class _Search:
 
 
 class UsableLinks(NamedTuple):
-    """The contacts that paths between two sites may take: no station relays."""
+    """The contacts that paths between two given sites may use, as parallel arrays."""
 
     a: IntArray
     b: IntArray
@@ -401,7 +466,7 @@ class UsableLinks(NamedTuple):
 
 
 def usable_links(plan: ContactPlan, source: int, target: int) -> UsableLinks:
-    """All contacts of a plan between satellites, and those of the two ends."""
+    """Return the plan's contacts, except those of ground stations other than the two ends."""
     ground = np.array([kind == "ground" for kind in plan.kinds])
     ground[[source, target]] = False
     rows = np.flatnonzero(~(ground[plan.a] | ground[plan.b]))
@@ -412,47 +477,53 @@ def usable_links(plan: ContactPlan, source: int, target: int) -> UsableLinks:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class PlanWindow:
-    """The links that are open at some time in [begin, finish), which lies between two knots."""
+    """The links that are open at some time in [begin, finish), with bounds on their costs.
+
+    A window lies between two consecutive knots of the trajectory, so each site moves on one cubic.
+    """
 
     begin: Instant
     finish: Instant
     links: UsableLinks
     costs: tuple[FloatArray, FloatArray]
-    """Of every link at the begin and at the finish, ns."""
+    """The cost of every link at the start and at the end of the window, in ns."""
     up: FloatArray
+    """Upper bound on the second derivative of each link's cost, in ns/s^2."""
     down: FloatArray
-    """Bounds of the costs' second derivative, ns / s^2."""
+    """Upper bound on the negated second derivative of each link's cost, in ns/s^2."""
     whole: np.ndarray[tuple[int], np.dtype[np.bool_]]
-    """Which links are open all the time."""
+    """A mask of the links that are open during the whole window."""
     arcs: Arcs
     knot: Instant
+    """Instant of the last trajectory knot at or before the start of the window."""
     motion: KnotStates
 
     @property
     def slack(self) -> float:
-        """What a curvature (ns / s^2) times this may add at an end: four times a chord's error.
+        """The factor, T^2 / 2 in s^2, that turns a curvature into a cost margin for this window.
 
-        A difference of costs is the straight line between its ends less at most
-        4 u (1 - u) curvature T^2 / 8, so a path that leads by four errors at an end leads near it.
+        In a window of length T, linear interpolation is off by at most `curvature * T^2 / 8`, and
+        at the fraction u of the window by `4 u (1 - u)` times that. A path that leads by four such
+        errors at one end of the window therefore also leads near that end.
         """
         return _slack((self.begin, self.finish))
 
     def lengths(self, links: IntArray, span: Span) -> LengthBounds:
-        """The lengths of some links over a part of the window."""
+        """Return the lengths of the given links, and bounds on them, over a part of the window."""
         step_ns = self.motion.step_s * SECOND
         parts = (span[0] - self.knot) / step_ns, (span[1] - self.knot) / step_ns
         return link_length_bounds(self.motion, self.links.a[links], self.links.b[links], parts)
 
     def costs_to(self, cost: FloatArray, target: int, limit: float = np.inf) -> FloatArray:
-        """The least cost from every site to the target; infinite beyond the limit."""
+        """Return the least cost from every site to `target`, or infinity if it exceeds `limit`."""
         return costs_to(self.arcs, cost, target, limit)
 
     def paths_within(
         self, cost: FloatArray, ends: tuple[int, int], bound: float | None
     ) -> list[LinkPath] | None:
-        """The paths of at most this cost; without a bound only the best ones.
+        """Return all paths whose cost is at most `bound`, or only the cheapest if it is None.
 
-        None when there are more than PATHS_MAX.
+        The result is None if there are more than `PATHS_MAX` such paths.
         """
         left = self.costs_to(cost, ends[1], np.inf if bound is None else bound)
         best = float(left[ends[0]])
@@ -467,11 +538,11 @@ class PlanWindow:
         return [tuple(row[: int(np.argmax(row < 0))].tolist()) for row in paths[:count]]
 
     def least_costs(self, end: int) -> FloatArray:
-        """Costs at an end, less all that they may curve by in the window."""
+        """Return each link's cost at the start (0) or end (1), minus its curvature margin."""
         return np.maximum(self.costs[end] - self.up * self.slack, _LEAST_COST_NS)
 
     def sites_of(self, path: LinkPath, source: int) -> Path:
-        """The sites along a path of links."""
+        """Convert a path of link indexes to the sites that it visits, starting at `source`."""
         sites = [source]
         for link in path:
             a = int(self.links.a[link])
@@ -487,7 +558,7 @@ def _slack(span: Span) -> float:
 def window_of(
     links: UsableLinks, trajectory: Trajectory, objective: Objective, span: Span
 ) -> PlanWindow:
-    """The window of a span that lies between two knots of the trajectory."""
+    """Build the `PlanWindow` for a span, which must not cross a knot of the trajectory."""
     begin, finish = span
     rows = np.flatnonzero((links.begin < finish) & (links.finish > begin))
     open_links = UsableLinks(*(column[rows] for column in links))
@@ -526,19 +597,22 @@ def _arcs(links: UsableLinks, motion: KnotStates) -> Arcs:
 # --- the best of a few paths at each instant of a window ------------------------------------------
 
 Piece: TypeAlias = tuple[Instant, int]
-"""An instant, and the path that is best from then on, by its place among the paths; -1: none."""
+"""An instant and the index of the candidate path that is best from then on, or -1 for none."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class LowerEnvelope:
-    """Paths that may be best in a window; of equal ones the first is taken."""
+    """Finds the cheapest of a few candidate paths at each instant of a window.
+
+    This is the lower envelope of their cost curves. If paths tie, the one listed first wins.
+    """
 
     window: PlanWindow
     objective: Objective
     links: IntArray
-    """The links that any of the paths takes."""
+    """Sorted indexes of the window's links that at least one candidate path uses."""
     takes: FloatArray
-    """(paths, links): 1 where a path takes a link."""
+    """Incidence matrix of shape (paths, links), with 1 where a path uses a link."""
 
     @classmethod
     def of(
@@ -551,7 +625,10 @@ class LowerEnvelope:
         return cls(window, objective, links, takes)
 
     def pieces(self) -> Iterator[Piece]:
-        """The best path from each change on, over the window; exact to a microsecond."""
+        """Yield the best path over time as (start, path index), accurate to a microsecond.
+
+        Consecutive pieces may name the same path.
+        """
         window = self.window
         begin = window.links.begin[self.links]
         finish = window.links.finish[self.links]
@@ -565,7 +642,10 @@ class LowerEnvelope:
                 yield from self._between(open_paths, (left, right))
 
     def _between(self, paths: IntArray, span: Span) -> Iterator[Piece]:
-        """The best of paths that are open all the time."""
+        """Yield the best of `paths`, which are all open throughout `span`.
+
+        The span is split recursively until one path provably leads in each part.
+        """
         lengths = self.window.lengths(self.links, span)
         takes = self.takes[paths]
         first, last = (takes @ cost for cost in self.objective.costs(lengths))
@@ -573,7 +653,7 @@ class LowerEnvelope:
         first = first - first[leader]
         last = last - last[leader]
         up, down = self.objective.curvature(lengths)
-        # How much a path's cost less the leader's may curve; the links that they share cancel.
+        # Bound the curvature of each path's cost minus the leader's. Shared links cancel out.
         bend = (takes * (1 - takes[leader])) @ up + (takes[leader] * (1 - takes)) @ down
         bend *= _slack(span)
         if span[1] - span[0] <= _EDGE_NS or not (_lowest(first, last, bend) < -TIE_NS).any():
@@ -587,7 +667,11 @@ class LowerEnvelope:
         yield from self._between(paths, (middle, span[1]))
 
     def _crossing(self, difference: FloatArray, span: Span) -> Instant | None:
-        """When a path comes to cost less than another; None where not inside the span."""
+        """Find by bisection when one path becomes cheaper than another, or None if not in `span`.
+
+        Args:
+            difference: The first path's row of `takes` minus the other path's row.
+        """
 
         def excess(at: Instant) -> float:
             cost, _ = self.objective.costs(self.window.lengths(self.links, (at, at)))
@@ -596,21 +680,25 @@ class LowerEnvelope:
         before, after = span
         if not (excess(before) > 0.0 > excess(after)):
             return None
-        while after - before > _EDGE_NS // 4:  # a root finder of SciPy takes 0.5 s to import
+        while after - before > _EDGE_NS // 4:  # SciPy's root finders take 0.5 s to import
             middle = (before + after) // 2
             before, after = (middle, after) if excess(middle) > 0.0 else (before, middle)
         return after if after < span[1] else None
 
 
 def _leader(first: FloatArray, last: FloatArray) -> int:
-    """The path that is best at the begin; of equal ones the best at the finish, then the first."""
+    """Return the index of the path that is cheapest at the start of a span.
+
+    `first` and `last` are the costs at its start and end. Ties go to the lower cost at the end,
+    then to the lower index.
+    """
     near = first <= first.min() + TIE_NS
     near &= last <= last[near].min() + TIE_NS
     return int(np.argmax(near))
 
 
 def _lowest(first: FloatArray, last: FloatArray, bend: FloatArray) -> FloatArray:
-    """The least of `first (1 - u) + last u - bend u (1 - u)` over u in [0, 1]."""
+    """Return the minimum of `first (1 - u) + last u - bend u (1 - u)` for u in [0, 1]."""
     ends = np.minimum(first, last)
     with np.errstate(divide="ignore", invalid="ignore"):
         turn = first - (bend - (last - first)) ** 2 / (4 * bend)

@@ -1,8 +1,8 @@
-"""Calls all kernels once, so that no daemon waits for the compiler while its clock runs.
+"""Calls every kernel once, so that a daemon never waits for the compiler while its clock runs.
 
-Numba compiles a kernel at its first call and caches the machine code on disk. All of them take up
-to a minute, so `meshd/adapters/compiler.py` does it at installation or first use. Each process then
-loads what it needs.
+Numba compiles a kernel at its first call and caches the machine code on disk. Compiling all kernels
+takes up to a minute, so `meshd/adapters/compiler.py` does it at installation or on first use. Each
+process then loads only the code that it needs.
 """
 
 from __future__ import annotations
@@ -29,27 +29,31 @@ from meshd.sky.tables import Segment, Tables
 from protocols.types import MILLISECOND, MINUTE, NodeId
 
 WINDOW = (WALKER_EPOCH, WALKER_EPOCH + 2 * MINUTE)
-"""The window of all plans here."""
+"""Time window of the small contact plans that are built to trigger compilation."""
 
 
 def compile_all() -> None:
-    """Call every kernel that plans and routes are made with, once, on a small sky."""
+    """Compile all planning and routing kernels by calling them on a small constellation."""
     _warm_routes(compile_plans())
     _warm_tables()
 
 
 def compile_plans() -> ContactPlan:
-    """The kernels of plans: about half of the work."""
+    """Compile the kernels that build contact plans, and return one of the plans built.
+
+    This is about half of the compilation work.
+    """
     sky = sky_from_preset("iridium", [find_city("London"), find_city("Sydney")])
     policy = replace(policy_for(sky), sun_exclusion_deg=1.0, slew_max_deg_s=1.0)
     for isl in ("fitted", "plus-grid"):
         plan = build_plan(sky, replace(policy, isl=isl, ground="highest"), *WINDOW)
-    _warm_update(replace(policy, isl="fitted", rules=1))  # rules 2 pair so few all anew
+    # With rules=2, so few satellites would all be paired from scratch instead of incrementally.
+    _warm_update(replace(policy, isl="fitted", rules=1))
     return plan
 
 
 def _warm_update(policy: LinkPolicy) -> None:
-    """A few satellites in a row, one of which turns out to be elsewhere."""
+    """Compile the incremental plan update, by changing the orbit of one of six satellites."""
     row = [
         Elements(f"sat-{n}", n + 1, WALKER_EPOCH, 53.0, 0.0, 1e-4, 0.0, 10.0 * n, 15.2)
         for n in range(6)
@@ -59,7 +63,10 @@ def _warm_update(policy: LinkPolicy) -> None:
 
 
 def compile_routes() -> None:
-    """The kernels of routes and ephemerides, without waiting for those of plans."""
+    """Compile the routing and ephemeris kernels.
+
+    A plan of explicit contacts is used, so that this can run in parallel with `compile_plans`.
+    """
     contacts = [(site, site + 1, *WINDOW) for site in range(3)]
     kinds: tuple[Kind, ...] = ("ground", "satellite", "satellite", "ground")
     names = ("London", "one", "other", "Sydney")
@@ -68,7 +75,7 @@ def compile_routes() -> None:
 
 
 def _warm_tables() -> None:
-    """An ellipse, and an ephemeris of two hours of it."""
+    """Compile the ephemeris kernels, using a two-hour table of one elliptical orbit."""
     instants = WALKER_EPOCH + MINUTE * np.arange(120, dtype=np.int64)
     sky = sky_from_constellation("D:900/600/0:53:1/1/0").sky
     states = np.concatenate(sky.states_at(instants), axis=2)[:, 0]
@@ -79,7 +86,7 @@ def _warm_tables() -> None:
 
 
 def _warm_routes(plan: ContactPlan) -> None:
-    """Every search from London to Sydney."""
+    """Run every kind of route search once, from London to Sydney."""
     start = WINDOW[0]
     london = plan.index_of("London")
     sydney = plan.index_of("Sydney")
@@ -90,15 +97,15 @@ def _warm_routes(plan: ContactPlan) -> None:
     assert earliest_arrival_at(plan, london, start, EMPTY, sydney).path(sydney)
     nodes = {NodeId(name): site for site, name in enumerate(plan.names)}
     assert TableRequest(NodeId("London"), plan, EMPTY, nodes).table(start).entries
-    spare = Overlay(dead=frozenset({(0, 1)}), standing={london: ((sydney, MINUTE),)})
-    assert earliest_arrival(plan, london, start, spare).arrival(sydney) is not None
+    overlay = Overlay(dead=frozenset({(0, 1)}), standing={london: ((sydney, MINUTE),)})
+    assert earliest_arrival(plan, london, start, overlay).arrival(sydney) is not None
     timeline_of(plan, (london, sydney), WINDOW)
 
 
 def load_compiled() -> None:
-    """Load the machine code of route searches over contacts.
+    """Load the cached machine code of the earliest-arrival searches into this process.
 
-    It takes 0.7 s: at the first route a daemon's loop would stand still so long.
+    Loading takes 0.7 s, which would otherwise block a daemon's event loop at its first route.
     """
     standing = Overlay(standing={0: ((1, MINUTE),)})
     start = WALKER_EPOCH

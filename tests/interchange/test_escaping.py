@@ -1,4 +1,4 @@
-"""Any name comes out of each format as text, by that format's own reader."""
+"""Tests that any site name survives each export format, as read by that format's own parser."""
 
 from __future__ import annotations
 

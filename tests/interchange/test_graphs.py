@@ -1,4 +1,4 @@
-"""Plans as graphs and scenes, read by networkx and czml3."""
+"""Tests of the GraphML, GEXF and CZML exports, which networkx and czml3 read back."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from protocols.errors import InputError
 from protocols.types import MILLISECOND, MINUTE, SECOND
 
 T0 = parse_time("2026-06-28T12:00:00Z")
+"""Start of the contact plan under test."""
 
 
 @pytest.fixture(scope="module")
@@ -94,7 +95,7 @@ def test_czml_is_valid_to_czml3_and_places_sites_where_they_are(
     position = by_id["site-7"]["position"]
     samples = np.array(position["cartesian"]).reshape(-1, 4)
     assert position["referenceFrame"] == "FIXED"
-    # It covers the window with room for the polynomial on both sides.
+    # The samples must cover the whole window, so that Cesium can interpolate at both ends.
     assert samples[0, 0] <= 0 and samples[-1, 0] >= 1200
     instants = plan.start + np.round(samples[:, 0] * SECOND).astype(np.int64)
     assert plan.trajectory is not None

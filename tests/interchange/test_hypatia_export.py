@@ -1,4 +1,4 @@
-"""Hypatia's folders: parsed by the rules of its README alone, and followed hop by hop."""
+"""Tests of the Hypatia export, which parse the folder as Hypatia's README describes it."""
 
 from __future__ import annotations
 
@@ -21,9 +21,12 @@ from meshd.sky.sources import sky_from_hypatia
 from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, SECOND, SPEED_OF_LIGHT_KM_S
 
-STEP_S, LENGTH_S = 5, 170
+STEP_S = 5
+"""Interval between the exported forwarding states."""
 
-# Of Hypatia's own run, from when (s) on (see tests/routing/test_timeline.py).
+LENGTH_S = 170
+"""Length of the exported period."""
+
 MANILA_DALIAN = {
     0: "1173-184-183-217-1241",
     20: "1173-218-217-1241",
@@ -31,12 +34,18 @@ MANILA_DALIAN = {
     75: "1173-218-217-216-250-1241",
     130: "1173-647-648-649-615-1241",
 }
+"""Paths from Manila to Dalian in Hypatia's own run, keyed by time in seconds.
+
+The source is the same as for `GOLDEN` in tests/routing/test_timeline.py.
+"""
+
 RIO_ST_PETERSBURG = {
     5: "1174-236-237-204-205-206-207-208-209-210-211-177-1229",
     35: "1174-269-270-271-238-239-240-241-242-243-244-245-211-177-1229",
     130: "1174-268-269-270-271-238-239-240-241-242-243-244-245-211-177-1229",
     160: "",
 }
+"""Paths from Rio de Janeiro to Saint Petersburg in Hypatia's own run. "" means no path."""
 
 
 @pytest.fixture(scope="module")
@@ -61,7 +70,7 @@ def rows(path: Path, separator: str = ",") -> list[list[str]]:
 
 
 def states(folder: Path) -> Iterator[tuple[int, dict[tuple[int, int], tuple[int, int, int]]]]:
-    """The forwarding state at each instant (s): each file changes the one before."""
+    """Yield each time in seconds and the forwarding state then, applying each file's changes."""
     (directory,) = folder.glob("dynamic_state_*")
     state: dict[tuple[int, int], tuple[int, int, int]] = {}
     for at in range(0, LENGTH_S, STEP_S):
@@ -99,12 +108,13 @@ def test_states_are_complete_and_name_the_right_interfaces(folder: Path) -> None
     port: dict[tuple[int, int], int] = {}
     count = [0] * 1156
     for a, b in isls:
-        port[a, b], port[b, a] = count[a], count[b]
+        port[a, b] = count[a]
+        port[b, a] = count[b]
         count[a] += 1
         count[b] += 1
     at, state = next(states(folder))
     assert at == 0 and len(isls) == 2 * 1156 and set(count) == {4}
-    # From every node to every station except itself.
+    # There is an entry from every node to every station other than itself.
     assert len(state) == 1256 * 100 - 100
     assert all(to >= 1156 and node != to for node, to in state)
     for (node, to), (next_node, own_port, peer_port) in state.items():
@@ -190,9 +200,11 @@ def test_a_folder_states_the_greatest_length_of_its_links() -> None:
     [("iridium", 0.3), ("starlink-1", 0.3), ("starlink-4", 0.3), ("telesat", 3)],
 )
 def test_any_constellation_can_be_exported(tmp_path: Path, name: str, apart_ms: float) -> None:
-    """Read back, satellites are where they were but for what SGP4 adds within an orbit, at the
-    start and a day later; the states lead over lasers that stand. So is the route: but telesat's
-    lower shell is seen from further away, since one limit of ground links serves both.
+    """An exported folder reads back with nearly the same positions and the same route.
+
+    Positions differ only by SGP4's short-period terms, both at the start and a day later. The
+    forwarding state uses only open links. Telesat's route gets a wider tolerance: the format has
+    one ground range limit for both shells, so the lower shell is visible from farther away.
     """
     start = parse_time("2026-03-01T07:30:00Z")
     sky = sky_from_preset(name, [find_city("Oslo"), find_city("Lima")])
@@ -221,7 +233,7 @@ def test_any_constellation_can_be_exported(tmp_path: Path, name: str, apart_ms: 
 
 @pytest.mark.parametrize("name", ["iridium", "starlink-1", "kuiper-1"])
 def test_no_laser_is_longer_than_its_folder_allows(name: str) -> None:
-    """satgenpy aborts on a longer link at any instant; here all laser links last."""
+    """satgenpy treats every listed link as permanent, and aborts if one ever exceeds the limit."""
     start = parse_time("2026-01-01T00:00:00Z")
     sky = sky_from_preset(name, [find_city("London")])
     policy = policy_for(sky)
@@ -243,7 +255,7 @@ def test_plans_that_hypatia_cannot_represent_are_refused() -> None:
     sky = load_sky(["sim/experiments/oneweb-2025-09-23.tle"], london).sky
     policy = policy_for(sky)
     plan = build_plan(sky, policy, HYPATIA_EPOCH, HYPATIA_EPOCH + SECOND)
-    with pytest.raises(InputError, match="over 50 km from its place"):
+    with pytest.raises(InputError, match="over 50 km from its true position"):
         next(write_folder(plan, sky, policy, SECOND))
     kuiper = sky_from_preset("hypatia:kuiper_630")
     policy = policy_for(kuiper)
@@ -260,7 +272,8 @@ def test_ns3_which_starts_at_the_epoch_flies_where_the_plan_does(real: bool) -> 
         sky = load_sky(["sim/experiments/oneweb-2025-09-23.tle"], [find_city("London")]).sky
         start = parse_time("2025-09-24T12:00:00Z")
     else:
-        sky, start = sky_from_preset("hypatia:kuiper_630"), HYPATIA_EPOCH + 5 * HOUR
+        sky = sky_from_preset("hypatia:kuiper_630")
+        start = HYPATIA_EPOCH + 5 * HOUR
     plan = build_plan(sky, policy_for(sky), start, start + MINUTE)
     lines = next(write_folder(plan, sky, policy_for(sky), SECOND))[1].splitlines()
     assert len({line[18:32] for line in lines[2::3]}) == 1

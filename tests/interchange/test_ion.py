@@ -1,4 +1,4 @@
-"""ION's contact plans: read by its rules, written in its units, and read by other programs."""
+"""Tests of reading and writing ION contact plans, against ION's rules and against tvgutil."""
 
 from __future__ import annotations
 
@@ -18,6 +18,8 @@ from protocols.errors import InputError
 from protocols.types import MINUTE, SECOND
 
 T0 = parse_time("2026-06-28T12:00:00Z")
+"""Reference time of the contact plans under test."""
+
 CHAIN = """\
 1 1 ''
 a contact +0 +3600 1 2 100000
@@ -28,6 +30,7 @@ a contact +60 +120 3 2 100000
 a range +0 +90 2 3 0.5
 a range +90 +200 2 3 0.75
 """
+"""An ION plan of three nodes in a chain. The second link is open from 60 s to 120 s."""
 
 
 def test_a_plan_without_orbits_is_routed() -> None:
@@ -35,7 +38,7 @@ def test_a_plan_without_orbits_is_routed() -> None:
     plan = loaded.plan
     assert loaded.refused == ()
     assert loaded.cautions == (
-        "a link has one rate here, the lower of its two ways: lines 2 and 3 differ",
+        "a link's two directions differ in rate, so the lower is used: lines 2 and 3",
     )
     assert plan.names == ("1", "2", "3")
     assert (plan.start, plan.end) == (T0, T0 + 3600 * SECOND)
@@ -77,7 +80,7 @@ def test_a_range_from_the_higher_node_applies_to_one_direction() -> None:
     assert [plan.light_time_ns(*ends, 0) // SECOND for ends in ((0, 1), (1, 0))] == [1, 3]
     alone = read_ion(both + "a range +0 +9 2 1 3", 0)
     assert alone.plan.light_time_ns(0, 1, 0) == 3 * SECOND
-    assert "one way to ION, both here: lines 3" in alone.cautions[0]
+    assert "to one direction, but meshd applies it to both: lines 3" in alone.cautions[0]
 
 
 @pytest.mark.parametrize("line", ["@ 28.06.2026", "@", "@2026/02/30-00:00:00"])
@@ -103,17 +106,17 @@ def test_rates_fit_32_bits_and_are_read_back_whole(iridium: ContactPlan) -> None
 @pytest.mark.parametrize(
     ("line", "why"),
     [
-        ("a contact +0 +60 1 2", "too few words"),
+        ("a contact +0 +60 1 2", "too few fields"),
         ("a contact +60 +60 1 2 100", "stop"),
-        ("a contact 0 +60 1 2 100", "no time"),
+        ("a contact 0 +60 1 2 100", "not a time"),
         ("a contact 2026/02/30-00:00:00 +60 1 2 100", "no such day"),
-        ("a contact +0 +60 ipn:1 2 100", "nodes are numbers"),
-        ("a contact +0 +60 1 2 fast", "no number"),
+        ("a contact +0 +60 ipn:1 2 100", "nodes must be numbers"),
+        ("a contact +0 +60 1 2 fast", "not a number"),
         ("a contact +0 +60 1 2 nan", "out of range"),
         ("a contact +10 +20 1 2 100000", "overlaps"),
         ("a contcat +3600 +3700 1 2 100000", "'a contact'"),
         ("contact +3600 +3700 1 2 100000", "'a contact'"),
-        ("d contact +0 1 2", "not followed"),
+        ("d contact +0 1 2", "not supported"),
     ],
 )
 def test_a_bad_line_is_refused_with_its_number_and_the_rest_is_used(line: str, why: str) -> None:
@@ -124,7 +127,7 @@ def test_a_bad_line_is_refused_with_its_number_and_the_rest_is_used(line: str, w
 
 
 def test_unscheduled_contacts_are_skipped() -> None:
-    """A node's registration, a contact that may be discovered, and other commands of ION."""
+    """Registrations, discoverable contacts and ION's other commands are ignored silently."""
     more = "a contact -1 -1 1 1 0\na contact 0 0 1 3 0\nl contact\na plan 2 ltp/2\ns\n"
     loaded = read_ion(CHAIN + more, T0)
     assert loaded.refused == () and loaded.plan.n_contacts == 3
@@ -132,7 +135,7 @@ def test_unscheduled_contacts_are_skipped() -> None:
 
 def test_one_way_contacts_are_reported() -> None:
     loaded = read_ion(CHAIN + "a range +0 +60 1 9 1\na contact +0 +60 1 9 100\n", T0)
-    assert "no time with a contact from 9 to 1" in loaded.refused[0].reason
+    assert "never overlaps a contact from 9 to 1" in loaded.refused[0].reason
     assert loaded.refused[0].line == 10
     for text in ("", "m horizon +0", "a contact +0 +60 1 1 100"):
         with pytest.raises(InputError):
@@ -140,7 +143,7 @@ def test_one_way_contacts_are_reported() -> None:
 
 
 class Line(NamedTuple):
-    """A line as parsed without our code."""
+    """A contact or range line, parsed independently of meshd's reader."""
 
     kind: str
     start: int
@@ -187,7 +190,8 @@ def test_contacts_are_inside_the_true_ones_by_less_than_a_second(iridium: Contac
     lines = [x for x in lines_of("\n".join(write_ion(iridium))) if x.kind == "contact"]
     seen = 0
     for line in lines:
-        begin, finish = T0 + line.start * SECOND, T0 + line.stop * SECOND
+        begin = T0 + line.start * SECOND
+        finish = T0 + line.stop * SECOND
         contact = iridium.open_contact(line.source - 1, line.target - 1, begin)
         assert contact is not None
         assert 0 <= begin - contact.begin < SECOND and 0 <= contact.finish - finish < SECOND
@@ -228,5 +232,5 @@ def test_a_written_plan_reads_back(iridium: ContactPlan) -> None:
         for a, b in sorted(pairs):
             ends = (plan.index_of(iridium.names[site]) for site in (a, b))
             light_ns = plan.light_time_ns(*ends, at)
-            # Half a minute at 14 km/s, the most that two satellites can close at, is 1.4 ms.
+            # At the highest closing speed, 14 km/s, the light time changes by 1.4 ms in 30 s.
             assert abs(light_ns - iridium.light_time_ns(a, b, at)) < 1_400_000

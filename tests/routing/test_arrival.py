@@ -1,4 +1,4 @@
-"""Earliest arrival against a brute-force time-expanded search, and the rules it obeys."""
+"""Tests of the earliest-arrival search, against brute force on a time-expanded graph."""
 
 from __future__ import annotations
 
@@ -19,8 +19,13 @@ from meshd.sky import Kind, find_city, parse_time, sky_from_preset
 from protocols.types import HOUR, MINUTE, SECOND
 
 T0 = parse_time("2026-06-28T12:00:00Z")
+"""Start of the contact plans that are built from constellations."""
+
 LAST = 60
+"""Latest instant, in ns, at which a contact of a small random plan begins."""
+
 CITIES = [find_city(name) for name in ("London", "Sydney", "Tokyo")]
+"""Ground stations of the test constellations."""
 
 
 def satellites(n: int) -> tuple[Kind, ...]:
@@ -28,19 +33,20 @@ def satellites(n: int) -> tuple[Kind, ...]:
 
 
 def moving(a: int, b: int, at: int) -> int:
-    """A light time that changes, 2-8 by pair and instant; no later departure overtakes."""
+    """Return a light time that varies by pair and instant, but keeps links FIFO."""
     return 2 + (a + b) % 5 + (at // 3) % 2
 
 
 STILL = FixedLightTimes(2, {(a, b): 2 + (3 * a + b) % 7 for a in range(7) for b in range(a + 1, 7)})
+"""Constant light times of 2 to 8 ns, which the compiled kernels can use."""
 
 
 def brute_force(
     plan: ContactPlan, source: int, start: int, overlay: Overlay, size_bytes: int = 0
 ) -> dict[int, int]:
-    """The first instant at which each vertex is reached, by stepping through every time unit.
+    """Return the earliest arrival at each vertex, by stepping through every nanosecond.
 
-    Rates are such that a byte takes a whole number of ns.
+    The plan's rates must be such that one byte takes a whole number of nanoseconds.
     """
     light = plan.light_time_ns
     if source in overlay.absent:
@@ -130,7 +136,7 @@ def test_against_brute_force(
 def test_a_later_departure_arrives_no_earlier_whatever_the_size(
     plan_and_overlay: tuple[ContactPlan, Overlay], size_bytes: int
 ) -> None:
-    """Departures arrive in order even where a later contact is quicker: the search needs that."""
+    """The FIFO property, which Dijkstra needs, holds even if a later contact is faster."""
     plan, overlay = plan_and_overlay
     last = [0] * (plan.n_sites + 1)
     for start in range(0, LAST, 3):
@@ -150,7 +156,9 @@ def check_path(
 ) -> None:
     """Check that each hop starts after the last and uses a link that is open while it sends."""
     start, arrival = times
-    at, vertex, spent = start, 0, False
+    at = start
+    vertex = 0
+    spent = False
     for hop in path:
         assert hop.depart >= at
         if hop.standing:
@@ -165,7 +173,8 @@ def check_path(
                 for c in plan.contacts_between(vertex, hop.node)
             )
         spent = not hop.standing and plan.kinds[hop.node] == "ground"
-        at, vertex = hop.arrive, hop.node
+        at = hop.arrive
+        vertex = hop.node
     assert at == arrival
 
 
@@ -187,11 +196,12 @@ def test_against_dijkstra_when_nothing_moves() -> None:
 
 
 HOURS = 20 * HOUR
+"""Length of the sparse random plans."""
 
 
 @st.composite
 def sparse_plans_and_overlays(draw: st.DrawFn) -> tuple[ContactPlan, Overlay]:
-    """Contacts of seconds within hours, stations, cables: long waits and winding paths."""
+    """Generate plans with short contacts spread over hours, which force long waits and detours."""
     rng = random.Random(draw(st.integers(0, 10_000)))
     n = rng.randrange(3, 30)
     kinds: list[Kind] = [rng.choice(("satellite", "satellite", "ground")) for _ in range(n)]
@@ -246,7 +256,8 @@ def test_kernels_agree_with_the_plain_search_on_a_constellation(size_bytes: int)
     rng = random.Random(9)
     pairs = sorted(zip(plan.a.tolist(), plan.b.tolist(), strict=True))
     for source in (0, 100, plan.index_of("London"), plan.index_of("Tokyo")):
-        london, sydney = plan.index_of("London"), plan.index_of("Sydney")
+        london = plan.index_of("London")
+        sydney = plan.index_of("Sydney")
         cable = {london: ((sydney, 90_000_000),), sydney: ((london, 90_000_000),)}
         dead = frozenset(rng.sample(pairs, len(pairs) // 3))
         absent = frozenset({7, 8, 9})
@@ -262,10 +273,11 @@ def test_many_vertices_may_be_reached_at_one_instant() -> None:
 
 
 def test_data_too_large_for_a_contact_waits_for_a_longer_one() -> None:
-    """20 GB are 16 s at 10 Gb/s: not for a contact of 12 s."""
+    """Sending 20 GB at 10 Gb/s takes 16 s, which does not fit a contact of 12 s."""
     contacts = [(0, 1, 0, 12 * SECOND), (0, 1, 60 * SECOND, 80 * SECOND)]
     plan = plan_from_contacts(satellites(2), contacts, 5)
-    fits, waits = 15 * 10**9, 20 * 10**9
+    fits = 15 * 10**9
+    waits = 20 * 10**9
     assert earliest_arrival(plan, 0, 0, size_bytes=fits).arrival(1) == 12 * SECOND + 5
     assert earliest_arrival(plan, 0, 1, size_bytes=fits).arrival(1) == 72 * SECOND + 5
     assert earliest_arrival(plan, 0, 0, size_bytes=waits).arrival(1) == 76 * SECOND + 5
@@ -295,7 +307,7 @@ def test_a_later_contact_can_be_the_quicker() -> None:
 
 
 def test_forwarding_hop_by_hop_reaches_the_target_as_predicted_without_a_loop() -> None:
-    """Each node searches anew when the packet arrives, and the first prediction holds."""
+    """Each node searches again when the packet arrives, and the source's prediction holds."""
     sky = sky_from_preset("D:550:53:240/12/5", CITIES)
     plan = build_plan(sky, policy_for(sky), T0, T0 + 20 * MINUTE)
     rng = random.Random(2)
@@ -312,7 +324,8 @@ def test_forwarding_hop_by_hop_reaches_the_target_as_predicted_without_a_loop() 
             tree = earliest_arrival(plan, site, at, overlay, None, size_bytes)
             hop = tree.first_hop(target)
             assert hop is not None and tree.arrival(target) == predicted
-            site, at = hop.node, hop.arrive
+            site = hop.node
+            at = hop.arrive
 
 
 def test_packet_waits_for_next_contact() -> None:
@@ -349,7 +362,7 @@ def test_ground_stations_relay_to_and_from_standing_links() -> None:
     overlay = Overlay(standing={1: ((3, 7),), 3: ((1, 7),)})
     down = earliest_arrival(plan, 0, 0, overlay)
     assert (down.arrival(3), down.path(3)[-1]) == (12, ArrivalHop(3, 5, 12, True))
-    # Down, out to 3 and back, and up again: one side is a standing link.
+    # The station may relay if one side is a standing link, so the path detours to 3 and back.
     assert down.arrival(2) == 25
     assert [hop.node for hop in down.path(2)] == [1, 3, 1, 2]
     assert earliest_arrival(plan, 3, 0, overlay).arrival(2) == 25
@@ -394,7 +407,8 @@ def test_ties_go_to_fewer_hops_then_to_lower_vertices() -> None:
 def test_a_later_departure_arrives_no_earlier() -> None:
     sky = sky_from_preset("iridium", CITIES)
     plan = build_plan(sky, policy_for(sky), T0, T0 + HOUR)
-    london, sydney = plan.index_of("London"), plan.index_of("Sydney")
+    london = plan.index_of("London")
+    sydney = plan.index_of("Sydney")
     last = 0
     for at in range(T0, T0 + 40 * MINUTE, 13 * SECOND):
         arrival = earliest_arrival(plan, london, at, target=sydney).arrival(sydney)
@@ -421,7 +435,7 @@ def test_every_daemon_reaches_every_satellite(source: int) -> None:
 
 @pytest.mark.long
 def test_links_of_metres_and_of_light_minutes_in_one_plan() -> None:
-    """Buckets are as narrow as the shortest hop, and hops beyond the ring wait beside it."""
+    """Buckets shrink to the shortest hop, and hops too long for the ring go to the heap."""
     light = {(0, 1): 30, (1, 2): 40, (0, 2): 71, (2, 3): 20 * MINUTE, (3, 4): 50, (4, 5): SECOND}
     contacts = [(a, b, 0, HOUR) for a, b in light]
     plan = plan_from_contacts(satellites(6), contacts, FixedLightTimes(0, light))

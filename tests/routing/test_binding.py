@@ -1,4 +1,4 @@
-"""Nodes that share a roster share its index, and it equals an index of all members."""
+"""Tests that nodes with the same roster share its node index, and that it equals a full rebuild."""
 
 from __future__ import annotations
 
@@ -14,10 +14,13 @@ from protocols.record import Presence
 from protocols.types import SECOND, NodeId
 
 PLAN = plan_from_contacts(("satellite",) * 6, [(0, 1, 0, SECOND)], 1_000)
+"""A contact plan with six sites for the nodes to claim."""
+
 MEMBERS = st.dictionaries(
     st.sampled_from("ABCDEFGH"),
     st.tuples(st.sampled_from(["", "elsewhere", *PLAN.names]), st.integers(0, 3)),
 )
+"""Strategy for a set of members: each node's claimed site and the time of the claim."""
 
 
 def members(statements: dict[str, tuple[str, int]]) -> dict[NodeId, Member]:
@@ -40,7 +43,8 @@ def test_an_index_over_a_roster_equals_an_index_of_all_members(
     listed: dict[str, tuple[str, int]], received: dict[str, tuple[str, int]], named: list[str]
 ) -> None:
     others = [NodeId(name) for name in named]
-    base, own = members(listed), members(received)
+    base = members(listed)
+    own = members(received)
     bound = index_roster(roster(base), PLAN, own.values(), others)
     plain = index_nodes(PLAN, {**base, **own}.values(), others)
     assert sites(bound) == sites(plain) and bound.absent == plain.absent
@@ -71,6 +75,7 @@ def test_a_newer_statement_moves_a_node_of_the_roster() -> None:
 STATEMENTS = st.tuples(
     st.sampled_from("ABCDEFGH"), st.sampled_from(["", "elsewhere", *PLAN.names]), st.integers(0, 3)
 )
+"""Strategy for one presence statement, as (node, claimed site, time)."""
 
 
 @given(st.lists(STATEMENTS), MEMBERS, st.lists(STATEMENTS))

@@ -1,4 +1,4 @@
-"""Disjoint routes, against networkx's minimum-cost flow."""
+"""Tests of disjoint routes, against networkx's minimum-cost flow."""
 
 from __future__ import annotations
 
@@ -18,6 +18,7 @@ from protocols.errors import InputError
 from protocols.types import SECOND
 
 T0 = parse_time("2026-06-28T12:00:00Z")
+"""Instant at which the Starlink routes are computed."""
 
 
 @pytest.fixture(scope="module")
@@ -39,13 +40,14 @@ def check_apart(paths: list[tuple[int, ...]], disjoint: str) -> None:
 
 
 def flow_cost(plan: ContactPlan, ends: tuple[int, int], k: int, disjoint: str) -> int | None:
-    """networkx's cost of k units; None when so many do not fit."""
+    """Return networkx's minimum cost for a flow of `k` units, or None if no such flow exists."""
     graph = networkx.DiGraph()
     for site, kind in enumerate(plan.kinds):
         room = k if site in ends else (kind == "satellite") * (1 if disjoint == "nodes" else k)
         graph.add_edge((site, 0), (site, 1), capacity=room, weight=0)
     for row in plan.open_rows(plan.start).tolist():
-        a, b = int(plan.a[row]), int(plan.b[row])
+        a = int(plan.a[row])
+        b = int(plan.b[row])
         light = plan.light_time_ns(a, b, plan.start)
         graph.add_edge((a, 1), (b, 0), capacity=1, weight=light)
         graph.add_edge((b, 1), (a, 0), capacity=1, weight=light)

@@ -1,4 +1,4 @@
-"""Explanations of routes: the second-best path and the reasons hold against the geometry."""
+"""Tests of route explanations: the second-best path, and reasons checked against the geometry."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from meshd.sky import Sky, find_city, parse_time, sky_from_preset
 from protocols.types import MINUTE, SECOND
 
 T0 = parse_time("2026-06-28T12:00:00Z")
+"""Start of the contact plans under test."""
+
 CITIES = [find_city(name) for name in ("London", "Sydney")]
+"""The ground stations at the two ends of the explained routes."""
 
 
 def geometry_at(sky: Sky, policy: LinkPolicy):  # type: ignore[no-untyped-def]
@@ -86,9 +89,10 @@ def test_every_shortcut_is_closed_and_would_save_as_much_as_stated(
 
 
 def test_a_shortcut_is_listed_once() -> None:
-    """The second satellite of this path is also the one that London sees next."""
+    """The satellite that bypasses the first relay is also London's highest unlinked one."""
     sky = sky_from_preset("oneweb", CITIES)
-    policy, at = policy_for(sky), parse_time("2026-01-01T00:00:00Z")
+    policy = policy_for(sky)
+    at = parse_time("2026-01-01T00:00:00Z")
     plan = build_plan(sky, policy, at, at + SECOND)
     ends = plan.index_of("London"), plan.index_of("Sydney")
     cuts = [

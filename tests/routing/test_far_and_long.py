@@ -1,4 +1,4 @@
-"""Days ahead, high orbits and slow light, against Skyfield, networkx and arithmetic."""
+"""Tests of multi-day plans, high orbits and long light times, against Skyfield and networkx."""
 
 from __future__ import annotations
 
@@ -27,6 +27,7 @@ from tests.sky.orbit_tables import LOW, OEM, T0, omm
 from tests.sky.test_files_as_saved import LINES, TLE, loaded
 
 START = "2025-09-23T07:00:00Z"
+"""Start of the predictions, close to the epoch of the test catalogue."""
 
 
 def test_a_week_of_passes_over_an_own_antenna_is_skyfields(tmp_path: Path) -> None:
@@ -107,6 +108,7 @@ def test_a_contact_that_closes_while_light_is_under_way_is_not_taken() -> None:
 
 
 FERRY = [("a", "b", "1m", "2m"), ("b", "c", "9m", "10m"), ("a", "b", "17m", "18m")]
+"""Contacts by which b carries data from a to c and later brings the reply back to a."""
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""All 4,950 pairs of Hypatia's cities: published claims, its geometry and the speed of light."""
+"""Checks all 4,950 pairs of Hypatia's 100 cities against published results and physical limits."""
 
 from __future__ import annotations
 
@@ -16,8 +16,14 @@ from meshd.sky import great_circle_km, sky_from_preset
 from meshd.sky.hypatia_presets import HYPATIA_EPOCH, hypatia_stations
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S
 
-STEP, LENGTH = 5 * SECOND, 200 * SECOND
+STEP = 5 * SECOND
+"""Interval at which round-trip times are sampled."""
+
+LENGTH = 200 * SECOND
+"""Length of the sampled period."""
+
 PAIRS = np.triu_indices(100, 1)
+"""Indexes of all pairs of the 100 cities, as two parallel arrays."""
 
 
 @cache
@@ -27,14 +33,16 @@ def plan_of(name: str) -> ContactPlan:
 
 
 def rtts_at(plan: ContactPlan, at: int) -> np.ndarray:
-    """Round trips of all pairs in ms, by scipy: satellites relay, stations do not."""
+    """Return the round-trip time of every pair in ms, computed by SciPy. Only satellites relay."""
     satellites = plan.n_sites - 100
     rows = plan.open_rows(at)
-    a, b = plan.a[rows], plan.b[rows]
+    a = plan.a[rows]
+    b = plan.b[rows]
     assert plan.trajectory is not None
     places = plan.trajectory.positions_km(at)
     range_km = np.linalg.norm(places[a] - places[b], axis=1)
-    laser, ground = b < satellites, b >= satellites
+    laser = b < satellites
+    ground = b >= satellites
     tail = np.concatenate([a[laser], b[laser], b[ground]])
     head = np.concatenate([b[laser], a[laser], a[ground]])
     cost = np.concatenate([range_km[laser], range_km[laser], range_km[ground]])
@@ -50,7 +58,9 @@ def rtts_at(plan: ContactPlan, at: int) -> np.ndarray:
 
 @cache
 def rtts(name: str) -> np.ndarray:
-    """(instants, pairs), ms; infinite while dark."""
+    """Return round-trip times in ms, shaped (instants, pairs), with infinity where no
+    path exists.
+    """
     plan = plan_of(name)
     return np.array([rtts_at(plan, at) for at in range(plan.start, plan.end, STEP)])
 
@@ -64,6 +74,7 @@ def geodesics_ms() -> np.ndarray:
 
 
 NAMES = ("hypatia:kuiper_630", "hypatia:starlink_550", "hypatia:telesat_1015")
+"""The presets that reproduce Hypatia's three constellations."""
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -75,23 +86,28 @@ def test_most_pairs_stay_under_twice_the_geodesic(name: str) -> None:
 
 @pytest.mark.parametrize("name", [*NAMES, "honest:starlink_550", "honest:telesat_1015"])
 def test_no_route_beats_light_along_the_ground(name: str) -> None:
-    # The ellipsoid's geodesics may be 0.3% shorter than the mean sphere's. Even stations that look
-    # through the Earth gain nothing on it: their light has to climb.
+    # The ellipsoid's geodesics may be 0.3% shorter than the mean sphere's. Even stations that link
+    # below the horizon cannot beat them, because their signal has to climb to orbit.
     assert (rtts(name) > 0.997 * geodesics_ms()).all()
 
 
 @pytest.mark.parametrize("name", ["hypatia:starlink_550", "honest:starlink_550"])
 def test_beyond_3000_km_most_pairs_have_starlink_quicker_than_fibre(name: str) -> None:
-    # Handley, HotNets 2018. Not all: over a +Grid without a lead north-south paths zigzag.
+    # Handley, HotNets 2018. Not all pairs do: north-south paths zigzag over a plain +Grid.
     far = geodesics_ms() > 2e3 * 3_000 / SPEED_OF_LIGHT_KM_S
     median = np.median(rtts(name)[:, far], axis=0)
     assert np.mean(median < FIBRE_INDEX * geodesics_ms()[far]) > 0.5
 
 
 def figures(name: str) -> tuple[float, float, float, float]:
-    """Greatest RTT p50 and p90, its variation p50 (ms), share of pairs that vary by a fifth."""
+    """Return four statistics of the round-trip times over all city pairs.
+
+    They are the median and the 90th percentile of each pair's maximum (ms), the median of each
+    pair's range (ms), and the fraction of pairs that vary by 20% or more.
+    """
     all_rtts = rtts(name)
-    most, least = all_rtts.max(axis=0), all_rtts.min(axis=0)
+    most = all_rtts.max(axis=0)
+    least = all_rtts.min(axis=0)
     return (
         float(np.percentile(most, 50)),
         float(np.percentile(most, 90)),
@@ -101,7 +117,8 @@ def figures(name: str) -> tuple[float, float, float, float]:
 
 
 def test_telesat_is_neither_quickest_nor_steadiest_above_the_horizon() -> None:
-    flat, honest = figures("hypatia:telesat_1015"), figures("honest:telesat_1015")
+    flat = figures("hypatia:telesat_1015")
+    honest = figures("honest:telesat_1015")
     assert flat[0] == pytest.approx(59.5, abs=0.1)
     assert flat[2:] == pytest.approx((1.46, 0.046), abs=0.05)
     assert honest == pytest.approx((86.9, 145.3, 5.21, 0.187), abs=0.2)

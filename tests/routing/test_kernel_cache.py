@@ -1,4 +1,4 @@
-"""Compiled kernels are cached for the next process, and every change invalidates the cache."""
+"""Tests that compiled kernels are cached across processes, and that any change invalidates them."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from meshd.routing.warm_up import WINDOW
 from meshd.sky import find_city, sky_from_preset
 
 ROOT = Path(meshd.__file__).parents[1]
+"""Root of the repository, from which subprocesses import meshd."""
 
 
 def run_python(folder: Path, code: str) -> str:
@@ -36,7 +37,7 @@ def run_python(folder: Path, code: str) -> str:
 
 @pytest.fixture
 def sources(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """The folder of kernels in a new installation, whose user has an empty home."""
+    """Provide the kernel folder of a fresh installation, whose user has an empty home directory."""
     monkeypatch.setattr(kernels, "_KERNELS", all_kernels().copy())
     kernels._KERNELS.clear()
     monkeypatch.setattr(cache, "_SOURCES", tmp_path)
@@ -54,7 +55,7 @@ def double(number: float) -> float:
 
 
 def is_compiled_anew(number: float = 21) -> bool:
-    """Whether the next process would compile `double`, which must work in any case."""
+    """Return whether a new process would have to compile `double`, and check that it works."""
     cache.cache_folder.cache_clear()
     compiled: Any = kernel(double)
     assert compiled(number) == 2 * number
@@ -62,7 +63,7 @@ def is_compiled_anew(number: float = 21) -> bool:
 
 
 def test_a_change_in_any_kernel_invalidates_the_cache(sources: Path) -> None:
-    """A kernel is inlined into its callers, in whatever file they are."""
+    """A kernel is inlined into its callers, which may be in any other file."""
     assert is_compiled_anew() and not cache.is_warm()
     cache.mark_warm()
     assert not is_compiled_anew() and cache.is_warm()
@@ -92,7 +93,7 @@ def test_each_signature_has_its_code_and_a_damaged_one_is_replaced(sources: Path
 def test_a_read_only_cache_is_used(sources: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     assert is_compiled_anew()
     cache.mark_warm()
-    monkeypatch.setattr(cache, "_can_write", lambda folder: False)  # modes do not stop root
+    monkeypatch.setattr(cache, "_can_write", lambda folder: False)  # root ignores file modes
     assert not is_compiled_anew()
 
 
@@ -115,7 +116,7 @@ def test_without_any_cache_kernels_work_and_a_warning_says_what_to_do(
 
 
 def test_the_warm_up_leaves_no_kernel_out() -> None:
-    """One that it missed would be compiled while a daemon's clock runs."""
+    """A kernel that the warm-up missed would be compiled while a daemon's clock runs."""
     compiler.compile_kernels(lambda line: None)
     assert cache.is_warm() and all_kernels().keys() <= cache.cached_kernels()
 
@@ -161,10 +162,11 @@ assert router.predict(NodeId("London"), NodeId("Sydney"), WALKER_EPOCH)
 assert router.delays_from(NodeId("London"), WALKER_EPOCH)
 print(before > 0, read() - before)
 """
+"""A script that counts the kernels that a router's first routes load after `load_compiled`."""
 
 
 def test_the_first_routes_of_a_daemon_load_no_machine_code() -> None:
-    """Loading it then would block the event loop for 0.7 s."""
+    """Loading machine code at the first route would block the event loop for 0.7 s."""
     assert run_python(ROOT, FIRST_ROUTES) == "True 0"
 
 
@@ -185,6 +187,7 @@ print("numba" in sys.modules)
 import meshd.kernels.jit
 print(plain == paths(), sum(map(bool, plain)) > 1000)
 """
+"""A script that searches a mesh of standing links without Numba, and then with it."""
 
 
 def test_standing_links_are_searched_without_numba_and_as_by_the_kernel() -> None:

@@ -1,4 +1,4 @@
-"""Kernels return to Python only values that are built without interruption."""
+"""Tests that kernels return only values that Numba converts to Python without interruption."""
 
 from __future__ import annotations
 
@@ -13,8 +13,9 @@ import meshd.kernels
 KERNELS = [
     function
     for function in meshd.kernels.all_kernels().values()
-    if function.targetoptions.get("_nrt", True)  # an inner kernel is called by kernels alone
+    if function.targetoptions.get("_nrt", True)  # only other kernels call an inner kernel
 ]
+"""The kernels that Python code calls, as opposed to inner kernels."""
 
 
 def _is_record(kind: Any) -> bool:

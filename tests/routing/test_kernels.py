@@ -1,4 +1,4 @@
-"""Rules for inner kernels, checked in their sources."""
+"""Checks the source of inner kernels, which must neither allocate nor return arrays."""
 
 from __future__ import annotations
 
@@ -10,8 +10,13 @@ import pytest
 import meshd.kernels
 
 KERNELS = sorted(Path(meshd.kernels.__file__).parent.glob("[a-z]*.py"))
+"""The source files of the kernels."""
+
 PLAIN = {"int", "float", "bool", "None", "Vector", "SitePosition", "np.uint64"}
+"""Return types that hold no array, and so are allowed for an inner kernel."""
+
 MAKERS = {"empty", "zeros", "full", "ones", "empty_like", "zeros_like", "full_like", "copy"}
+"""Names of the NumPy functions and methods that allocate an array."""
 
 
 def inner_kernels(path: Path) -> list[ast.FunctionDef]:

@@ -1,4 +1,4 @@
-"""A node whose timers fire late allows others more time; a node in time does not."""
+"""Tests that an overloaded node lengthens its timeouts, and that a healthy node does not."""
 
 from __future__ import annotations
 
@@ -31,7 +31,8 @@ def test_late_answers_of_neighbours_count_though_timers_are_in_time() -> None:
 
 
 def test_offers_last_longer_on_an_overloaded_node() -> None:
-    usual, busy = CoordinatorHarness(), CoordinatorHarness()
+    usual = CoordinatorHarness()
+    busy = CoordinatorHarness()
     busy.router.local_health.on_late_timer(80 * MILLISECOND)
     ends = [harness.submit() and harness.coordinator.next_deadline() for harness in (usual, busy)]
     assert ends[1] - ends[0] == 2 * busy.router.local_health.slack_ns > 0

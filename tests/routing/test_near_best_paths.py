@@ -1,4 +1,4 @@
-"""The search for paths near the best path, against SciPy."""
+"""Tests the cost-to-target search behind near-shortest paths against SciPy's Dijkstra."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Users' link policies and routing rules: against the built-in ones and networkx; their faults."""
+"""Tests of users' link policies and routing rules, including the errors for faulty ones.
+
+Results are compared with the built-in policies and routing, and with networkx.
+"""
 
 from __future__ import annotations
 
@@ -31,10 +34,22 @@ from sim.report.run_folder import digest_of, read_run, topology_of
 from tests.docs.blocks import BLOCKS
 
 NOON = parse_time("2026-01-01T12:00:00Z")
+"""Start of the contact plans under test."""
+
 SKY = sky_from_preset("iridium", [find_city("London"), find_city("Tokyo")])
-LONDON, TOKYO = 66, 67
+"""The Iridium constellation with ground stations in London and Tokyo."""
+
+LONDON = 66
+"""Site number of London in `SKY`."""
+
+TOKYO = 67
+"""Site number of Tokyo in `SKY`."""
+
 LOW = {"min_elevation_deg": 8.2}
+"""Link policy setting for Iridium's low minimum elevation."""
+
 PAGE = {b.file: b.text for b in BLOCKS if b.page.endswith("own-algorithms.md") and b.file}
+"""The example files in the manual's page own-algorithms.md, keyed by file name."""
 
 
 def links(body: str) -> UserFunction:
@@ -65,7 +80,7 @@ def test_pairs_hold_for_their_steps_and_only_in_sight() -> None:
         for pair, spans in plan.intervals_by_pair().items()
         if pair[1] < LONDON
     }
-    assert seconds == {(1, 2): [(1, 20), (61, 80)], (0, 1): [(21, 60), (81, 120)]}  # 5: behind
+    assert seconds == {(1, 2): [(1, 20), (61, 80)], (0, 1): [(21, 60), (81, 120)]}  # 5 is hidden
 
 
 def test_daemons_that_start_at_other_times_have_the_same_links() -> None:
@@ -106,7 +121,8 @@ def test_a_wrong_function_is_refused_before_it_runs(rules: dict, message: str) -
 
 @pytest.mark.parametrize("answer", ["path", "path[1:]", "path[1]"])
 def test_a_rule_by_networkx_finds_the_built_in_path(answer: str) -> None:
-    plan, at = plan_by(), NOON + MINUTE  # at the epoch of a shell, paths tie
+    plan = plan_by()
+    at = NOON + MINUTE  # at the epoch of a shell, paths tie
     search = "path = __import__('networkx').shortest_path(view.graph, here, to, 'delay_ns')"
     journey = OwnRule(plan, rule(f"{search}; return {answer}")).follow((LONDON, TOKYO), at)
     assert journey == (earliest_arrival(plan, LONDON, at).path(TOKYO), "", 68)
@@ -129,17 +145,17 @@ def test_neighbours_compare_text_and_name_but_not_place_or_line_ends(tmp_path: P
     for name, content in files.items():
         (tmp_path / name).write_bytes(content.encode())
 
-    def greet(theirs: str) -> None:
+    def handshake(theirs: str) -> None:
         ours, other = (
             policy_with(SKY, {"routing": read_user_function(each, tmp_path) if each else None}).code
             for each in ("a.py:greedy", theirs)
         )
         check_functions(Hello(VERSION, "B", "bob", SKY.digest, other, False, 0), ours)
 
-    greet("b.py:greedy")
+    handshake("b.py:greedy")
     for theirs in ("c.py:greedy", "a.py:avoid_poles", ""):
         with pytest.raises(ProtocolError, match="bob has another routing rule"):
-            greet(theirs)
+            handshake(theirs)
 
 
 def test_a_path_travels_in_the_packet_and_anything_else_there_is_none() -> None:
@@ -160,9 +176,10 @@ def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 DETOUR = '''
 def avoid_poles(view, here, to):
-    """Over a third site: a relay that asked again would turn back to it for ever."""
+    """Route via site 30. A relay that called this again would turn back to it forever."""
     return view.shortest_path(here, 30) + view.shortest_path(30, to)[1:]
 '''
+"""Source of a rule that returns a whole path through site 30, which relays must follow."""
 
 
 def test_packets_go_the_way_of_the_rule(folder: Path) -> None:
@@ -191,6 +208,7 @@ contacts = [{between = ["a", "b"]}, {between = ["b", "c"]}, {between = ["c", "d"
 packets = [{count = 1, at = "3s", pairs = [["a", "d"]]}]
 link = {routing = "ring.py:onward"}
 """
+"""A scenario of four nodes in a ring, with one packet that a user's rule routes."""
 
 
 @pytest.mark.parametrize("driver", ["heap", "full", pytest.param("real", marks=pytest.mark.long)])
@@ -202,6 +220,7 @@ def test_every_driver_routes_by_the_rule(folder: Path, driver: str) -> None:
 
 
 FUNCTIONS = {"isl": "four_nearest", "routing": "avoid_poles"}
+"""Names of the example functions in `PAGE`, keyed by the link setting that selects them."""
 
 BY_LOAD = """
 def avoid_poles(view, here, to):
@@ -210,17 +229,19 @@ def avoid_poles(view, here, to):
     full = [peer for peer in view.neighbours(here) if view.queued_bytes(peer)]
     return view.shortest_path(here, to, full if len(full) == 1 else ())[1]
 """
+"""Source of a rule that routes around a neighbour for which packets are queued."""
 
 
 def test_a_rule_sees_the_load_of_its_links(folder: Path) -> None:
     (folder / "mine.py").write_text(PAGE["mine.py"] + BY_LOAD)
     toml = (folder / "mine.toml").read_text().replace("ping = true", "rate_hz = RATE")
-    ways = []
+    paths = []
     for rate in ("2", "1000"):
         (folder / "mine.toml").write_text(toml.replace("RATE", rate).replace("20s", "9s"))
-        ways.append([p.path for p in run_experiment(open_scenario("mine.toml"), "heap", 1).packets])
-    assert len(set(ways[0])) == 1 and ways[1][0] == ways[0][0]
-    assert any(a != b for a, b in pairwise(ways[1]))
+        outcome = run_experiment(open_scenario("mine.toml"), "heap", 1)
+        paths.append([packet.path for packet in outcome.packets])
+    assert len(set(paths[0])) == 1 and paths[1][0] == paths[0][0]
+    assert any(a != b for a, b in pairwise(paths[1]))
 
 
 @pytest.mark.long

@@ -1,4 +1,4 @@
-"""Route queries of a daemon, and the plan that remains when nodes or links have failed."""
+"""Tests of route query options, and of the plan that remains after nodes or links have failed."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from protocols.types import SECOND
 
 @pytest.fixture
 def diamond() -> ContactPlan:
-    """Two paths from 0 to 3, over 1 or 2; 0 and 2 have two contacts."""
+    """Provide a plan with two paths from 0 to 3, via 1 or 2. Sites 0 and 2 have two contacts."""
     contacts = [(0, 1, 0, 90), (1, 3, 0, 90), (0, 2, 0, 40), (0, 2, 50, 90), (2, 3, 0, 90)]
     rows = [(a, b, begin * SECOND, finish * SECOND) for a, b, begin, finish in contacts]
     return plan_from_contacts(("satellite",) * 4, rows, light_time_ns=1_000)

@@ -1,4 +1,4 @@
-"""Answers about regions, against plain distances second by second."""
+"""Tests of region coverage, against distances that are computed directly for each second."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ from protocols.errors import InputError, MeshError, NotFound
 from protocols.types import HOUR, SECOND
 
 NOON = parse_time("2026-03-20T12:00:00Z")
+"""Start of the predictions under test."""
+
 IRIDIUM = sky_from_preset("iridium")
+"""The Iridium constellation, without ground stations."""
 
 
 def test_the_nearest_satellite_is_listed_with_its_interval() -> None:
@@ -51,7 +54,7 @@ def test_present_and_coming_satellites_are_listed_in_order() -> None:
 
 
 def test_satellites_in_view_are_listed_while_none_is_over_the_region() -> None:
-    """Against the contacts that the plan predicts for a station at that place."""
+    """Each listed satellite must have a planned contact with a station at the region's centre."""
     sky = IRIDIUM.with_stations((find_city("London"),))
     plan = build_plan(sky, policy_for(sky), NOON, NOON + HOUR)
     answer = region_coverage(sky, policy_for(sky), RegionQuery("London"), NOON)

@@ -1,4 +1,4 @@
-"""Queries between events leave no trace in the router, so that a replay takes the same course."""
+"""Tests that queries between events do not change the router, so that replays are deterministic."""
 
 from __future__ import annotations
 
@@ -9,16 +9,20 @@ from protocols.record import Presence
 from protocols.types import MILLISECOND, MINUTE, SECOND, Instant, LinkId, NodeId
 
 T0 = 1_000 * SECOND
+"""Start of the contact plan under test."""
+
 A, B, C = (NodeId(name) for name in "ABC")
 
 
 def light(a: int, b: int, at: Instant) -> int:
-    """Grows by 1 us a millisecond, so that a tree of another instant shows."""
+    """Return a light time that grows by 1 us per ms, which exposes a search from another
+    instant.
+    """
     return 5 * MILLISECOND + (at - T0) // 1_000
 
 
 def make_router() -> Router:
-    """The router of A, in a line A - B - C."""
+    """Return the router of A in the chain A - B - C."""
     router = Router(A)
     contacts = [(0, 1, T0, T0 + MINUTE), (1, 2, T0, T0 + MINUTE)]
     router.handle(PlanLoaded(plan_from_contacts(("satellite",) * 3, contacts, light)), T0)
@@ -28,8 +32,10 @@ def make_router() -> Router:
 
 
 def test_a_query_between_events_changes_no_later_answer() -> None:
-    queried, untouched = make_router(), make_router()
-    early, later = T0 + 100 * MILLISECOND, T0 + 900 * MILLISECOND
+    queried = make_router()
+    untouched = make_router()
+    early = T0 + 100 * MILLISECOND
+    later = T0 + 900 * MILLISECOND
     delays = queried.peek_delays_from(A, early)
     assert delays == untouched.delays_from(A, early) != untouched.peek_delays_from(A, later)
     untouched = make_router()
@@ -39,7 +45,8 @@ def test_a_query_between_events_changes_no_later_answer() -> None:
 
 def test_the_newest_claim_to_a_site_holds_whatever_was_queried_before() -> None:
     """Two nodes claim n2; the node that repeats its statement gets it."""
-    queried, untouched = make_router(), make_router()
+    queried = make_router()
+    untouched = make_router()
     rival = NodeId("D")
     for router in (queried, untouched):
         router.handle(StatementAccepted(rival, Presence(rival, "n2", ()), T0 + 1), T0 + 1)
@@ -51,7 +58,9 @@ def test_the_newest_claim_to_a_site_holds_whatever_was_queried_before() -> None:
 
 
 def test_delays_list_the_nearest_node_first_and_omit_unreachable_ones() -> None:
-    router, lost, twin = make_router(), NodeId("E"), NodeId("0")
+    router = make_router()
+    lost = NodeId("E")
+    twin = NodeId("0")
     router.handle(StatementAccepted(lost, Presence(lost, "", ()), T0), T0)
     router.handle(LinkReady(LinkId(1), twin, False, light(0, 1, T0)), T0)
     delays = router.delays_from(A, T0)

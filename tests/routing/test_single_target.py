@@ -1,4 +1,4 @@
-"""The search for a single target equals the whole tree, in every nanosecond and every tie."""
+"""Tests that A* to one target gives exactly the result of the full search, including ties."""
 
 from __future__ import annotations
 
@@ -19,10 +19,15 @@ from meshd.routing.earliest_arrival import arrival_bounds_at, earliest_arrival_a
 from meshd.sky import WALKER_EPOCH, find_city, sky_from_preset
 from protocols.types import MILLISECOND, MINUTE, SECOND
 
-limits = import_module("meshd.routing.earliest_arrival")  # the package exports its function
+limits = import_module("meshd.routing.earliest_arrival")  # a function shadows this module
 CITIES = ("London", "Sydney", "Tokyo", "Nairobi", "Quito", "Honolulu")
+"""Ground stations of the test constellations."""
+
 SKIES = ("iridium", "D:550:53:240/12/5", "D:550:53:120/10/3+S:1200:88:96/8/2")
+"""The test constellations: a preset, a single shell and two shells."""
+
 WINDOW = 8 * MINUTE
+"""Length of the contact plans under test."""
 
 
 @cache
@@ -33,7 +38,7 @@ def plan_of(name: str) -> ContactPlan:
 
 @st.composite
 def queries(draw: st.DrawFn) -> tuple[ContactPlan, int, int, int, Overlay]:
-    """A plan, two of its sites, an instant, and failed links and absent sites."""
+    """Generate a plan, two of its sites, an instant, and an overlay with random failures."""
     plan = plan_of(draw(st.sampled_from(SKIES)))
     site = st.integers(0, plan.n_sites - 1) | st.integers(plan.n_sites - 6, plan.n_sites - 1)
     at = plan.start + draw(st.integers(0, WINDOW - SECOND))
@@ -61,7 +66,7 @@ def test_the_search_for_one_target_equals_the_whole_tree(
 
 
 def test_ties_are_decided_as_in_the_whole_tree() -> None:
-    """With light times in whole milliseconds a grid of satellites is full of ties."""
+    """Light times in whole milliseconds fill a grid of satellites with ties."""
     sky = plan_of("D:550:53:240/12/5")
     columns = (sky.a, sky.b, sky.begin, sky.finish)
     contacts = list(zip(*(column.tolist() for column in columns), strict=True))
@@ -78,7 +83,7 @@ def test_ties_are_decided_as_in_the_whole_tree() -> None:
 
 
 def light_time_in_ms_steps(plan: ContactPlan, a: int, b: int) -> int:
-    """The light time of a pair at the start, in steps of 1 ms."""
+    """Return a pair's light time at the start of the plan, raised to the next whole millisecond."""
     return (plan.light_time_ns(a, b, plan.start) // MILLISECOND + 1) * MILLISECOND
 
 
@@ -90,11 +95,12 @@ def test_lower_bounds_of_light_times_hold_within_a_tick(name: str) -> None:
         assert view is not None
         for site in range(0, plan.n_sites, 7):
             for arc in range(int(view.graph.first[site]), int(view.graph.first[site + 1])):
-                peer, least = int(view.graph.peer[arc]), int(view.least.length_ns[arc])
+                peer = int(view.graph.peer[arc])
+                least = int(view.least.length_ns[arc])
                 instants = range(view.start, view.end, SECOND)
                 light = [plan.light_time_ns(site, peer, at) for at in instants]
                 assert least < min(light)
-                # Else the bound would not guide the search.
+                # A looser bound would not guide the search.
                 assert least > 0.9 * min(light) - MILLISECOND // 2
 
 
@@ -107,10 +113,10 @@ def test_a_view_has_the_contacts_that_are_open_during_its_tick(name: str) -> Non
         arcs = slice(int(view.graph.first[site]), int(view.graph.first[site + 1]))
         columns = (view.graph.peer, view.graph.begin, view.graph.finish, view.graph.rate_bps)
         rows = zip(*(column[arcs].tolist() for column in columns), strict=True)
-        standing = [
+        expected = [
             c for c in plan.contacts_of(site) if c.begin < view.end and view.start < c.finish
         ]
-        assert list(rows) == [tuple(contact) for contact in standing]
+        assert list(rows) == [tuple(contact) for contact in expected]
 
 
 def test_a_search_settles_few_sites_besides_its_path() -> None:
@@ -139,7 +145,7 @@ def test_views_and_their_targets_are_bounded(monkeypatch: pytest.MonkeyPatch) ->
         assert len(view._targets) == 3
         now = arrival_bounds_at(plan, plan.start)
     assert len(plan.cache["arrival bounds"]) == 4
-    assert now is arrival_bounds_at(plan, plan.start)  # what is asked for again and again stays
+    assert now is arrival_bounds_at(plan, plan.start)  # recently used bounds stay cached
 
 
 def test_unreachable_sites_have_infinite_bounds() -> None:

@@ -1,4 +1,4 @@
-"""Shortest paths at an instant, when they end, and the answers for the command line."""
+"""Tests of the best path at one instant, how long it holds, and the answers built from it."""
 
 from __future__ import annotations
 
@@ -23,9 +23,17 @@ from protocols.errors import NotFound
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, SPEED_OF_LIGHT_KM_S
 
 T0 = parse_time("2026-06-28T12:00:00Z")
+"""Start of the contact plans under test."""
+
 NAMES = ("London", "New York", "Sydney", "Tokyo", "Sao Paulo", "Johannesburg")
+"""Names of the cities that have ground stations."""
+
 CITIES = [find_city(name) for name in NAMES]
+"""The ground stations of the cities in `NAMES`."""
+
 SHARED = Path(__file__).parents[3] / "shared"
+"""Optional folder of reference data beside the repository."""
+
 needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="../shared is not here")
 
 
@@ -93,7 +101,8 @@ def test_valid_until_against_dense_sampling(iridium: ContactPlan) -> None:
 
 
 def test_valid_until_is_the_instant_of_the_change(starlink: ContactPlan) -> None:
-    a, b = starlink.index_of("London"), starlink.index_of("Tokyo")
+    a = starlink.index_of("London")
+    b = starlink.index_of("Tokyo")
     at = T0
     for _ in range(4):
         until = valid_until(starlink, (a, b), at, at + 4 * MINUTE)

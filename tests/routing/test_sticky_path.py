@@ -1,4 +1,4 @@
-"""Sticky paths: how many changes they save, and that the bound on extra delay holds."""
+"""Tests of sticky paths: how many changes they save, and that the bound on extra delay holds."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from protocols.errors import InputError
 from protocols.types import MINUTE, SECOND
 
 T0 = parse_time("2026-06-28T12:00:00Z")
+"""Start of the contact plan under test."""
 
 
 @pytest.fixture(scope="module")
@@ -36,7 +37,7 @@ def test_a_sticky_path_is_open_and_never_longer_than_the_bound(
             assert all(best.plan.open_contact(a, b, at) for a, b in pairwise(interval.path))
     ratio = samples_of(sticky).rtt_ns / samples_of(best).rtt_ns
     assert ratio.min() >= 1 - 1e-9
-    # Where the bound is passed is known to a millisecond: light changes by 5e-5 of that.
+    # The crossing of the bound is found to 1 ms, in which light time changes by 5e-5 ms.
     assert ratio.max() <= 1 + bound + 1e-6
 
 

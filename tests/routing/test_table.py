@@ -1,4 +1,4 @@
-"""A node's forwarding table agrees with a search for each target and has no loops."""
+"""Tests that a forwarding table agrees with a search for each target, and has no loops."""
 
 from __future__ import annotations
 
@@ -19,8 +19,13 @@ from protocols.record import Presence
 from protocols.types import MINUTE, SECOND, Instant, LinkId, NodeId
 
 LAST = 60
+"""Latest instant, in ns, at which a contact of a small random plan begins."""
+
 CITIES = ("London", "Sydney", "Tokyo", "Nairobi", "Quito", "Honolulu")
+"""Ground stations of the test constellations."""
+
 SKIES = ("iridium", "D:550:53:120/10/3+S:1200:88:96/8/2")
+"""The test constellations: a preset, and one of two shells."""
 
 
 def node_of(vertex: int) -> NodeId:
@@ -30,7 +35,7 @@ def node_of(vertex: int) -> NodeId:
 def table_at(
     plan: ContactPlan, overlay: Overlay, vertex: int, at: Instant
 ) -> dict[NodeId, ForwardingEntry]:
-    """The table of one node; all nodes share the plan and the overlay."""
+    """Return one node's table by destination, assuming that all nodes share plan and overlay."""
     names = {node_of(v): v for v in range(plan.n_sites)}
     table = TableRequest(node_of(vertex), plan, overlay, names).table(at)
     entries = {entry.destination: entry for entry in table.entries}
@@ -40,9 +45,9 @@ def table_at(
 
 
 def walk(plan: ContactPlan, overlay: Overlay, ends: tuple[int, int], at: Instant) -> None:
-    """Follow next hops, each node with a new table when the packet arrives: the prediction holds.
+    """Follow each node's own table hop by hop, and check that the first prediction holds.
 
-    The remaining hops decrease, so no node is visited twice.
+    The number of remaining hops must decrease, so no node is visited twice.
     """
     here, target = ends
     entry = table_at(plan, overlay, here, at).get(node_of(target))
@@ -50,7 +55,8 @@ def walk(plan: ContactPlan, overlay: Overlay, ends: tuple[int, int], at: Instant
     predicted, hops_left = (entry.arrive, entry.hops + 1) if entry else (at, 0)
     while here != target and entry is not None:
         assert entry.arrive == predicted and entry.hops < hops_left and entry.depart >= at
-        next_node, hops_left = int(entry.node[1:]), entry.hops
+        next_node = int(entry.node[1:])
+        hops_left = entry.hops
         assert next_node not in overlay.absent
         assert (min(here, next_node), max(here, next_node)) not in overlay.dead
         contact = plan.open_contact(here, next_node, entry.depart)
@@ -64,7 +70,7 @@ def walk(plan: ContactPlan, overlay: Overlay, ends: tuple[int, int], at: Instant
 
 @st.composite
 def plans_and_overlays(draw: st.DrawFn) -> tuple[ContactPlan, Overlay]:
-    """Satellites with random contacts, whose light times often tie, and random failures."""
+    """Generate satellites with random contacts and failures, and light times that often tie."""
     n = draw(st.integers(2, 7))
     vertex = st.integers(0, n - 1)
     pairs = st.tuples(vertex, vertex, st.integers(0, LAST), st.integers(1, 25))
@@ -84,7 +90,7 @@ def plans_and_overlays(draw: st.DrawFn) -> tuple[ContactPlan, Overlay]:
 
 
 def moving(a: int, b: int, at: int) -> int:
-    """A light time that changes; no later departure overtakes."""
+    """Return a light time that varies by pair and instant, but keeps links FIFO."""
     return 2 + (a + b) % 5 + (at // 3) % 2
 
 
@@ -96,12 +102,12 @@ def test_next_hops_reach_every_target_at_the_predicted_instant(
     plan, overlay = plan_and_overlay
     for source in range(plan.n_sites):
         if source not in overlay.absent:
-            for target in set(range(plan.n_sites)) - {source}:
+            for target in sorted(set(range(plan.n_sites)) - {source}):
                 walk(plan, overlay, (source, target), start)
 
 
 def test_a_hop_back_to_a_settled_bucket_is_not_overlooked() -> None:
-    """n2 is reached at 60 over one link, and at 59 over four, the last of them as short."""
+    """Site 2 is reached at 60 over one link, but at 59 over four, the last of which is short."""
     light = FixedLightTimes(3, {(0, 2): 4, (0, 6): 4, (1, 3): 4, (2, 4): 4})
     contacts = [(0, 6, 4, 5), (1, 6, 13, 14), (2, 3, 32, 57), (2, 4, 36, 61), (1, 3, 52, 53)]
     contacts.append((0, 2, 56, 57))
@@ -118,7 +124,8 @@ def plan_of(name: str) -> ContactPlan:
 
 @pytest.mark.parametrize("name", SKIES)
 def test_next_hops_in_a_constellation_reach_the_target_at_the_predicted_instant(name: str) -> None:
-    plan, rng = plan_of(name), Random(2)
+    plan = plan_of(name)
+    rng = Random(2)
     for _ in range(12):
         at = plan.start + rng.randrange(2 * MINUTE)
         rows = rng.sample(range(plan.n_contacts), 20)
@@ -134,11 +141,14 @@ def test_next_hops_in_a_constellation_reach_the_target_at_the_predicted_instant(
 
 @pytest.mark.parametrize("name", SKIES)
 def test_a_table_agrees_with_the_tree(name: str) -> None:
-    plan, at = plan_of(name), WALKER_EPOCH + 7 * SECOND
+    plan = plan_of(name)
+    at = WALKER_EPOCH + 7 * SECOND
     source = plan.index_of("Nairobi")
-    tree, entries = earliest_arrival(plan, source, at), table_at(plan, Overlay(), source, at)
+    tree = earliest_arrival(plan, source, at)
+    entries = table_at(plan, Overlay(), source, at)
     for vertex in range(plan.n_sites):
-        hop, entry = tree.first_hop(vertex), entries.get(node_of(vertex))
+        hop = tree.first_hop(vertex)
+        entry = entries.get(node_of(vertex))
         assert (hop is None) == (entry is None)
         if hop is not None and entry is not None:
             assert (entry.node, entry.depart) == (node_of(hop.node), hop.depart)
@@ -146,8 +156,9 @@ def test_a_table_agrees_with_the_tree(name: str) -> None:
 
 
 def test_a_table_avoids_a_lost_link_at_once() -> None:
-    """A - B - C, and A - D - C, which is longer."""
-    nodes, now = [NodeId(name) for name in "ABCD"], SECOND
+    """The route from A to C moves from B to the longer path via D when the link to B fails."""
+    nodes = [NodeId(name) for name in "ABCD"]
+    now = SECOND
     light = FixedLightTimes(0, {(0, 1): 5, (1, 2): 5, (0, 3): 8, (2, 3): 8})
     contacts = [(a, b, 0, MINUTE) for a, b in ((0, 1), (1, 2), (0, 3), (2, 3))]
     router = Router(nodes[0])

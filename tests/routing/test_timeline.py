@@ -1,4 +1,4 @@
-"""Every change of the best path, against Hypatia's results, dense sampling and random plans."""
+"""Tests of path timelines, against Hypatia's results, dense sampling and random plans."""
 
 from __future__ import annotations
 
@@ -24,19 +24,27 @@ from protocols.errors import InputError
 from protocols.types import HOUR, MICROSECOND, MILLISECOND, MINUTE, SECOND, Instant
 
 T0 = parse_time("2026-06-28T12:00:00Z")
+"""Start of the contact plans that do not come from Hypatia."""
+
 STEP = SECOND // 10
+"""Hypatia's sampling interval, 100 ms."""
+
 SHARED = Path(__file__).parents[3] / "shared"
+"""Optional folder of reference data beside the repository."""
+
 needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="../shared is not here")
 
 
 class Golden(NamedTuple):
-    """One pair over 200 s at 100 ms: RTT (least, most, mean; ms) and paths by start (s)."""
+    """Hypatia's result for one pair of cities, over 200 s in steps of 100 ms."""
 
     constellation: str
     source: str
     target: str
     rtt_ms: tuple[float, float, float]
+    """Minimum, maximum and mean round-trip time."""
     paths: dict[float, str]
+    """Each path, keyed by the time in seconds at which it begins. "" means no path."""
 
 
 GOLDEN = (
@@ -104,6 +112,7 @@ GOLDEN = (
         },
     ),
 )
+"""Hypatia's results for four pairs of cities."""
 
 
 @pytest.fixture(scope="module")
@@ -183,7 +192,8 @@ def cost_ns(plan: ContactPlan, path: tuple[int, ...], at: Instant, objective: Ob
 
 def check_instant(timeline: Timeline, at: Instant) -> None:
     """Check that the timeline's path at an instant is open and that no other is shorter."""
-    plan, path = timeline.plan, timeline.at(at).path
+    plan = timeline.plan
+    path = timeline.at(at).path
     best = snapshot_route(plan, timeline.source, timeline.target, at, timeline.objective)
     assert (best is None) == (not path), at
     if best is None or best.path == path:
@@ -191,7 +201,7 @@ def check_instant(timeline: Timeline, at: Instant) -> None:
     assert all(plan.open_contact(a, b, at) for a, b in pairwise(path)), at
     # The path may differ from the router's only within its rounding: a nanosecond a link.
     path_cost, best_cost = (cost_ns(plan, p, at, timeline.objective) for p in (path, best.path))
-    # Energy goes as the square, so at ranges to 20,000 km it multiplies that by up to 20.
+    # Energy is quadratic in range, which multiplies that error by up to 20 at 20,000 km.
     rounding = 20 if timeline.objective is ENERGY else 1
     assert abs(path_cost - best_cost) <= rounding * (len(path) + len(best.path)), (
         at,
@@ -216,6 +226,7 @@ SKIES = {
     "honest": ("honest:telesat_1015", "Paris", "Lagos", 20 * MINUTE, None),
     "nearest": ("kuiper-3", "Singapore", "Lagos", 12 * MINUTE, LinkPolicy(isl="nearest")),
 }
+"""The cases for dense sampling, each as (preset, source, target, length, link policy)."""
 
 
 def sky_timeline(name: str, objective: Objective = DELAY) -> Timeline:
@@ -247,7 +258,8 @@ def test_changes_are_those_of_bisection() -> None:
     timeline = sky_timeline("starlink")
     ends = timeline.source, timeline.target
     for before, after in pairwise(timeline.intervals):
-        low, high = after.begin - 50 * MILLISECOND, after.begin + 50 * MILLISECOND
+        low = after.begin - 50 * MILLISECOND
+        high = after.begin + 50 * MILLISECOND
         if low <= before.begin or after.finish <= high:
             continue  # another change is close by
         while high - low > 1:
@@ -264,11 +276,12 @@ def test_changes_are_those_of_bisection() -> None:
 
 
 CODES = ("D:550:53:24/4/1", "S:780:86.4:66/6/2", "D:1200:40:20/5/2")
+"""Small constellations whose satellites get random contacts."""
 
 
 @st.composite
 def moving_plans(draw: st.DrawFn) -> ContactPlan:
-    """Moving satellites with contacts that begin and finish at random."""
+    """Generate plans of moving satellites whose contacts begin and end at random times."""
     sky = sky_from_preset(draw(st.sampled_from(CODES)), [find_city("Quito"), find_city("Nairobi")])
     length = 2 * MINUTE
     start = T0 + draw(st.integers(0, 90)) * MINUTE
@@ -285,7 +298,8 @@ def moving_plans(draw: st.DrawFn) -> ContactPlan:
             while at < length and rng.random() < 0.8:
                 until = at + rng.randrange(1, length)
                 if a != b and until > 0:
-                    low, high = min(a, b), max(a, b)
+                    low = min(a, b)
+                    high = max(a, b)
                     rows.add((low, high, start + max(0, at), start + min(length, until)))
                 at = until + rng.choice([0, rng.randrange(length)])
     distinct = {(a, b): (a, b, s, f) for a, b, s, f in sorted(rows)}

@@ -1,4 +1,4 @@
-"""Trees and tables of an instant, with every length and tie, against plain searches."""
+"""Tests the compiled shortest-path trees and next-hop tables against plain searches."""
 
 from __future__ import annotations
 
@@ -24,7 +24,10 @@ from meshd.sky import WALKER_EPOCH, find_city, sky_from_preset
 from protocols.types import MILLISECOND, MINUTE, SECOND
 
 CITIES = ("London", "Sydney", "Tokyo", "Nairobi", "Quito", "Honolulu")
+"""Ground stations of the test constellations."""
+
 SKIES = ("iridium", "D:550:53:240/12/5", "D:550:53:120/10/3+S:1200:88:96/8/2")
+"""The test constellations: a preset, a single shell and two shells."""
 
 
 @cache
@@ -34,7 +37,7 @@ def plan_of(name: str) -> ContactPlan:
 
 
 def slow_tree(plan: ContactPlan, source: int, at: int) -> dict[int, tuple[int, int, int]]:
-    """Length, hops and predecessor of every reachable site: a plain Dijkstra over records."""
+    """Return the length, hops and predecessor of each reachable site, by a textbook Dijkstra."""
     labels = {source: (0, 0, source)}
     heap = [(0, 0, source)]
     while heap:
@@ -53,7 +56,7 @@ def slow_tree(plan: ContactPlan, source: int, at: int) -> dict[int, tuple[int, i
 
 @st.composite
 def plans(draw: st.DrawFn) -> ContactPlan:
-    """Links whose lengths tie or differ a thousandfold; some have ended at instant 7."""
+    """Generate plans whose link lengths tie or differ a thousandfold. Some links close at 5 ns."""
     n = draw(st.integers(2, 9))
     kinds = draw(st.lists(st.sampled_from(["satellite"] * 3 + ["ground"]), min_size=n, max_size=n))
     pairs = draw(
@@ -84,8 +87,10 @@ def check_tree(plan: ContactPlan, source: int, at: int) -> None:
 
 @pytest.mark.parametrize("name", SKIES)
 def test_trees_of_a_constellation(name: str) -> None:
-    plan, rng = plan_of(name), Random(3)
-    graph, light = graph_of(plan), plan.light_time_ns
+    plan = plan_of(name)
+    rng = Random(3)
+    graph = graph_of(plan)
+    light = plan.light_time_ns
     plain = replace(plan, light_time_ns=lambda a, b, at: light(a, b, at), cache={})
     assert graph is not None and graph_of(plain) is None
     for source in rng.sample(range(plan.n_sites), 4):
@@ -148,7 +153,8 @@ def check_table(plan: ContactPlan, targets: list[int], at: int) -> None:
         length = bucket_search(snapshot, target).length
         assert table[:, column].tolist() == np.where(length == FAR, UNREACHED, length).tolist()
         for source in range(plan.n_sites):
-            site, remaining_ns = source, int(table[source, column])
+            site = source
+            remaining_ns = int(table[source, column])
             if remaining_ns == UNREACHED:
                 assert step[source, column] == NOWHERE
                 continue
@@ -163,8 +169,10 @@ def check_table(plan: ContactPlan, targets: list[int], at: int) -> None:
 
 @pytest.mark.parametrize("name", SKIES)
 def test_light_time_is_that_of_the_trajectory_to_the_nanosecond(name: str) -> None:
-    plan, rng = plan_of(name), Random(1)
-    graph, trajectory = graph_of(plan), plan.trajectory
+    plan = plan_of(name)
+    rng = Random(1)
+    graph = graph_of(plan)
+    trajectory = plan.trajectory
     assert graph is not None and trajectory is not None
     ready = graph_at(plan, plan.start + MINUTE)
     assert ready is not None and ready.knots.table.size
