@@ -1,7 +1,9 @@
-"""Where satellites and ground stations are: elements, propagation and constellations.
+"""Computes the positions of satellites and ground stations from orbital data.
 
-Start with `sky.py`: a `Sky` has all sites in one order, with their states. `sources.py` builds one
-from files or from a name; `propagate.py` has the propagators, `formats/` the readers.
+Start with `sky.py`. A `Sky` is a constellation together with its ground stations: it numbers these
+sites and returns their positions and velocities at any instant. `sources.py` builds a `Sky` from
+files or from a preset name, `propagate.py` has the SGP4 propagator, and `formats/` has the file
+parsers.
 """
 
 from meshd.sky.cities import CITIES, find_city

@@ -1,4 +1,4 @@
-"""Coordinates of cities, found by name: ground stations for a sky that has none."""
+"""A built-in table of city coordinates, so that users can add ground stations by name."""
 
 from __future__ import annotations
 
@@ -7,9 +7,10 @@ from meshd.sky.stations import GroundStation
 
 
 def find_city(name: str) -> GroundStation:
-    """The city of this name, whatever its case and accents, as a ground station at sea level.
+    """Return the named city as a ground station at sea level, ignoring case and accents.
 
-    Raises NotFound "unknown-city" with the nearest names.
+    Raises:
+        NotFound: "unknown-city" if the name is not known; the message suggests similar names.
     """
     wanted = fold(name)
     station = _BY_FOLD.get(fold(_ALIASES.get(wanted, wanted)))
@@ -40,10 +41,8 @@ _ALIASES = {
     "washington-dc": "washington",
     "washington-d-c": "washington",
 }
+"""Alternative city names and the names that they stand for, both normalised by `fold`."""
 
-# Name, latitude and longitude (degrees, east positive). The hundred largest agglomerations as
-# network studies list them (GeoNames, UN World Urbanization Prospects), then cities that give a
-# map its edges: islands, high latitudes, landing points.
 CITIES: tuple[tuple[str, float, float], ...] = (
     ("Abidjan", 5.3453, -4.0268),
     ("Accra", 5.6037, -0.187),
@@ -209,5 +208,12 @@ CITIES: tuple[tuple[str, float, float], ...] = (
     ("Zhengzhou", 34.7578, 113.6486),
     ("Zurich", 47.3769, 8.5417),
 )
+"""The built-in cities as (name, latitude, longitude), in degrees north and east.
+
+The table has the hundred largest urban areas as network studies list them (GeoNames, UN World
+Urbanization Prospects), and further cities that extend its coverage: islands, high latitudes and
+landing points.
+"""
 
 _BY_FOLD: dict[str, GroundStation] = {fold(row[0]): GroundStation(*row) for row in CITIES}
+"""The ground station of each built-in city, keyed by its name as normalised by `fold`."""

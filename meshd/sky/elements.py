@@ -1,4 +1,4 @@
-"""Mean elements of one satellite, and a catalogue of many."""
+"""Defines SGP4 mean orbital elements and catalogues of them, and validates both."""
 
 from __future__ import annotations
 
@@ -13,27 +13,43 @@ from protocols.errors import InputError
 from protocols.types import Instant
 
 CATALOG_ELEMENTS_MAX = 200_000
-"""More satellites than this in one file are refused: ten times all that fly today."""
+"""Maximum number of satellites in one file: about ten times the number in orbit today."""
 
 SETS_MAX = 1_000_000
-"""In one file, with all earlier sets of its satellites."""
+"""Maximum number of element sets in one file, including older sets of the same satellites."""
 
-# WGS-72, the constants SGP4 element sets are fitted with (Spacetrack Report 3).
 _MU_KM3_S2 = 398_600.8
+"""The Earth's gravitational parameter in WGS-72, which SGP4 uses (Spacetrack Report 3)."""
+
 _EARTH_RADIUS_KM = 6_378.135
-_MEAN_MOTION_MIN = 0.03  # rev/day; the Moon makes 0.037
-_BSTAR_MAX = 10.0  # 1/Earth radii; the largest of a real catalogue of 8,325 is below 1
-_NEWER = "a newer set is there"
-_SAME_EPOCH = "another set of the same epoch comes first"
-_MEAN_MOTION_MAX = 18.0  # rev/day; a circular orbit at the surface makes 17.04
+"""The Earth's equatorial radius in WGS-72, which SGP4 uses (Spacetrack Report 3)."""
+
+_MEAN_MOTION_MIN = 0.03
+"""Lower bound on a valid mean motion, in revolutions per day. The Moon's is 0.037."""
+
+_BSTAR_MAX = 10.0
+"""Largest valid magnitude of the drag term B*, in inverse Earth radii.
+
+The largest value in a real catalogue of 8,325 satellites is below 1.
+"""
+
+_MEAN_MOTION_MAX = 18.0
+"""Upper bound on a valid mean motion, in rev/day. An orbit at the surface would have 17.04."""
+
+_NEWER = "superseded by a newer element set"
+"""Reason for rejecting an element set when its satellite has one with a later epoch."""
+
+_SAME_EPOCH = "an earlier entry has the same epoch and is used instead"
+"""Reason for rejecting the second of two different sets of one satellite and epoch."""
 
 
 @dataclass(frozen=True, slots=True)
 class Elements:
-    """One mean element set (SGP4's): angles in degrees, mean motion in revolutions a day.
+    """One satellite's SGP4 mean orbital elements at one epoch, as in a TLE or an OMM.
 
-    `ndot` and `nddot` are as in a TLE (half and sixth of the derivatives, rev/day^2 and ^3).
-    `line1` and `line2` hold the TLE this was read from, so that SGP4 gets its very digits.
+    Angles are in degrees and mean motion is in revolutions per day. As in a TLE, `ndot` is half the
+    first derivative of mean motion (rev/day^2), and `nddot` a sixth of the second (rev/day^3).
+    `line1` and `line2` hold the source TLE, if any, so that SGP4 can be given its exact digits.
     """
 
     name: str
@@ -51,14 +67,15 @@ class Elements:
     line1: str = ""
     line2: str = ""
     object_id: str = dataclasses.field(default="", compare=False)
-    """The international designator, as `2019-074B`; "" for none."""
+    """The international (COSPAR) designator, such as `2019-074B`, or "" if it is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
 class RejectedEntry:
-    """A refused entry: the line it began on (from 1; 0 for a whole file), and the reason."""
+    """An entry of an input file that was not used, with an error code and the reason."""
 
     line: int
+    """The line on which the entry begins, counted from 1, or 0 if no line applies."""
     name: str
     code: str
     reason: str
@@ -67,20 +84,23 @@ class RejectedEntry:
 
 @dataclass(frozen=True, slots=True)
 class Catalog:
-    """The newest element set of each satellite, and the entries that were refused.
-
-    `digest` is `digest_of` the elements' prints. `sets` has all usable ones with their lines.
-    """
+    """A parsed file of orbital elements: each satellite's newest set, and the rejected entries."""
 
     elements: tuple[Elements, ...]
     refused: tuple[RejectedEntry, ...]
     digest: str
+    """A SHA-256 hash (hex) of `elements` in order, computed by `digest_of`."""
     sets: tuple[tuple[int, Elements], ...] = dataclasses.field(default=(), compare=False)
+    """Every valid element set with its line number, including superseded sets."""
     cautions: tuple[str, ...] = ()
+    """Warnings for the user about input that was accepted but looks wrong."""
 
 
 def object_id_of(text: str) -> str:
-    """One spelling for TLE's `19074B` and OMM's `2019-074B`; "" for words such as UNKNOWN."""
+    """Normalise an international designator to the OMM form: `19074B` becomes `2019-074B`.
+
+    Returns "" for placeholders without a digit, such as `UNKNOWN`.
+    """
     word = text.strip().upper()
     if short := re.fullmatch(r"(\d\d)([ \d]{3}) *([A-Z]{0,3})", word):
         return f"{19 + (short[1] < '57')}{short[1]}-{short[2].replace(' ', '0')}{short[3]}"
@@ -88,23 +108,30 @@ def object_id_of(text: str) -> str:
 
 
 def check_count(sets: int) -> None:
-    """Raises InputError "catalog-too-large"."""
+    """Raise InputError "catalog-too-large" if a file has more than `SETS_MAX` element sets."""
     if sets > SETS_MAX:
-        message = f"{sets:,} element sets in one file, at most {SETS_MAX:,}: leave out old ones"
+        message = f"the file has {sets:,} element sets, at most {SETS_MAX:,} fit: remove old ones"
         raise InputError("catalog-too-large", message)
 
 
 def semi_major_axis_km(mean_motion_rev_day: float) -> float:
-    """Kepler's third law with WGS-72 mu, for checks; SGP4 does its own, with J2."""
+    """Return the semi-major axis for a mean motion, by Kepler's third law with WGS-72's mu.
+
+    The result is meant for plausibility checks. SGP4 derives its own value, which includes J2.
+    """
     rate = mean_motion_rev_day * 2 * math.pi / 86_400
     return float((_MU_KM3_S2 / rate**2) ** (1 / 3))
 
 
 def check_elements(elements: Elements) -> Elements:
-    """The same elements, if an orbit can have them.
+    """Check that `elements` describe a possible Earth orbit, and return them unchanged.
 
-    Raises InputError "bad-number" (not finite), "bad-elements" (out of range) or "underground"
-    (perigee below the surface).
+    Gossiped elements are checked here too. The messages can therefore enter a node's trace, and
+    must not change.
+
+    Raises:
+        InputError: "bad-number" if a value is not finite, "bad-elements" if it is out of range, or
+            "underground" if the perigee is below the Earth's surface.
     """
     e = elements
     _check_finite(e)
@@ -152,17 +179,25 @@ def _check_finite(e: Elements) -> None:
 def make_catalog(
     entries: Iterable[tuple[int, Elements]], refused: Iterable[RejectedEntry] = ()
 ) -> Catalog:
-    """A catalogue of (line, elements) in order; of one satellite only the newest epoch is kept.
+    """Build a catalogue that keeps each satellite's element set with the newest epoch.
 
-    The same set twice is no fault: files overlap. Raises InputError "empty-catalog" when nothing is
-    usable and "catalog-too-large" beyond CATALOG_ELEMENTS_MAX.
+    Other sets are rejected as "superseded". Exact duplicates of the kept set are dropped silently,
+    because files often overlap.
+
+    Args:
+        entries: Pairs of line number and elements, in file order.
+        refused: Entries that the parser has already rejected.
+
+    Raises:
+        InputError: "empty-catalog" if there is no usable set, or "catalog-too-large" if `SETS_MAX`
+            or `CATALOG_ELEMENTS_MAX` is exceeded.
     """
     rejected = list(refused)
     entries = tuple(entries)
     check_count(len(entries))
     newest: dict[tuple[int, str], tuple[int, Elements]] = {}
     for line, e in entries:
-        # Satellites without a number have 0, and are known by name.
+        # Catalogue number 0 means "none", so such satellites are identified by name.
         key = (e.norad_id, "" if e.norad_id else e.name)
         held = newest.get(key)
         if held is not None and held[1].epoch >= e.epoch:
@@ -188,7 +223,10 @@ def make_catalog(
 
 
 def print_of(e: Elements) -> bytes:
-    """sha256 over one element set, without the text it came from."""
+    """Return the fingerprint of an element set: a SHA-256 hash of its name and numbers.
+
+    The source TLE lines and the international designator are not included.
+    """
     text = (
         f"{e.norad_id}|{e.name}|{e.epoch}|{e.inclination_deg!r}|{e.raan_deg!r}|"
         f"{e.eccentricity!r}|{e.argp_deg!r}|{e.mean_anomaly_deg!r}|{e.mean_motion_rev_day!r}|"
@@ -198,5 +236,8 @@ def print_of(e: Elements) -> bytes:
 
 
 def digest_of(prints: Iterable[bytes]) -> str:
-    """sha256 (hex) over the prints of element sets in order: one that changes costs one print."""
+    """Combine the fingerprints of element sets, in order, into one SHA-256 hash (hex).
+
+    Hashing in two levels means that changing one set recomputes only that set's fingerprint.
+    """
     return hashlib.sha256(b"".join(prints)).hexdigest()

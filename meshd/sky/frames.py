@@ -1,9 +1,10 @@
-"""Frames that ephemerides are written in, turned into the sky's own: TEME, true equator, mean
-equinox.
+"""Converts ephemerides from other reference frames and time systems to TEME and UTC.
 
-Celestial frames are turned by Skyfield's precession and nutation (IAU 2006 / 2000A); Earth-fixed
-ones by GMST alone, as our stations are: polar motion (10 m) and UT1 - UTC (0.9 s) are left out
-of both, so a satellite stands right over its station.
+TEME (true equator, mean equinox) is the frame of SGP4 and of all positions in this package.
+Celestial frames are rotated with Skyfield's precession and nutation (IAU 2006/2000A). Earth-fixed
+frames are rotated by Greenwich mean sidereal time (GMST) only, as ground stations are. Both ignore
+polar motion (10 m) and UT1 - UTC (up to 0.9 s), so satellites and stations stay consistent with
+each other.
 """
 
 from __future__ import annotations
@@ -19,26 +20,42 @@ from protocols.types import HOUR, SECOND
 
 States: TypeAlias = tuple[FloatArray, FloatArray]
 
-# The names the CCSDS registry and writers in the wild use, without marks.
+# Frame names from the CCSDS registry and from real files, with punctuation removed.
 _EQUATOR_2000 = ("EME2000", "MEME2000", "J2000", "MEME", "MEMEJ2000")
+"""Names of the reference frame of the mean equator and equinox of J2000."""
+
 _CELESTIAL = ("GCRF", "GCRS", "ICRF", "ICRF1", "ICRF2", "ICRF3", "ICRS")
+"""Names of the reference frames whose axes are those of the celestial system, ICRS."""
+
 _TRUE = ("TEME", "TEMEOFDATE")
+"""Names of the TEME reference frame, which needs no conversion."""
+
 _FIXED = (
     *("ITRF", "ITRS", "ECEF", "ECF", "EFG", "WGS84"),
     *(f"ITRF{year}" for year in ("93", "94", "96", "97", "2000", "2005", "2008", "2014", "2020")),
 )
+"""Names of Earth-fixed reference frames, which are all treated as the same frame."""
 
 HOURS_MAX = 200_000
-"""Hours of one segment whose rotation is computed: over twenty years."""
+"""Maximum number of hourly frame rotations for one ephemeris segment: over twenty years."""
 
 
 def to_teme(
     frame: str, instants: IntArray, positions: FloatArray, velocities: FloatArray
 ) -> States:
-    """States (M, 3) in km and km/s at instants (M,), from a named frame into TEME.
+    """Convert positions and velocities from the named reference frame to TEME.
 
-    Celestial axes turn by 8e-12 rad/s against TEME; velocities are turned as positions are, which
-    leaves out 0.06 mm/s. Raises InputError "bad-frame".
+    For celestial frames, velocities get the same rotation as positions. This ignores the drift of
+    the axes against TEME (8e-12 rad/s), an error of 0.06 mm/s.
+
+    Args:
+        frame: A frame name such as "EME2000" or "ITRF"; case and punctuation are ignored.
+        instants: The time of each state, shape (M,).
+        positions: Positions in km, shape (M, 3).
+        velocities: Velocities in km/s, shape (M, 3).
+
+    Raises:
+        InputError: "bad-frame" for an unknown frame, or "bad-time" if `HOURS_MAX` is exceeded.
     """
     word = "".join(c for c in frame.upper() if c.isalnum())
     if word in _TRUE:
@@ -49,47 +66,50 @@ def to_teme(
         turn = _celestial_to_teme(instants)
         if word in _EQUATOR_2000:
             turn = turn @ _bias().T
-        return _turned(turn, positions), _turned(turn, velocities)
+        return _rotate(turn, positions), _rotate(turn, velocities)
     raise InputError(
         "bad-frame", f"frame {frame!r} is not known; write EME2000, GCRF, ICRF, TEME or ITRF"
     )
 
 
 def latitudes_deg(positions: FloatArray) -> FloatArray:
-    """Geocentric, of positions (n, 3)."""
+    """Return the geocentric latitude of each position in an array of shape (n, 3)."""
     x, y, z = positions.T
     return np.asarray(np.degrees(np.arctan2(z, np.hypot(x, y))))
 
 
-def _turned(turn: FloatArray, vectors: FloatArray) -> FloatArray:
+def _rotate(turn: FloatArray, vectors: FloatArray) -> FloatArray:
     return np.asarray(np.einsum("mij,mj->mi", turn, vectors))
 
 
 def _from_fixed(instants: IntArray, positions: FloatArray, velocities: FloatArray) -> States:
+    """Convert Earth-fixed states to TEME, adding the velocity of the Earth's rotation."""
     angle = gmst_rad(instants)
     c = np.cos(angle)
     s = np.sin(angle)
 
-    def spun(v: FloatArray) -> FloatArray:
+    def rotate_by_gmst(v: FloatArray) -> FloatArray:
         return np.stack([c * v[:, 0] - s * v[:, 1], s * v[:, 0] + c * v[:, 1], v[:, 2]], axis=1)
 
-    inertial = spun(positions)
-    moving = spun(velocities)
+    inertial = rotate_by_gmst(positions)
+    moving = rotate_by_gmst(velocities)
     moving[:, 0] -= EARTH_ROTATION_RAD_S * inertial[:, 1]
     moving[:, 1] += EARTH_ROTATION_RAD_S * inertial[:, 0]
     return inertial, moving
 
 
 def _celestial_to_teme(instants: IntArray) -> FloatArray:
-    """Rotations (M, 3, 3) from GCRS, from those at whole hours.
+    """Return the rotation matrix from GCRS to TEME at each instant, shape (M, 3, 3).
 
-    Between hours they are taken as straight: nutation's fastest large term (13.7 days, 0.2
-    arcseconds) bends by 5e-11 rad in an hour, which is 0.4 mm in low orbit.
+    The matrices are interpolated linearly between whole hours. The fastest large term of nutation
+    (13.7 days, 0.2 arcseconds) departs from a line by 5e-11 rad in an hour, which is 0.4 mm in low
+    orbit.
     """
     hours, rest = np.divmod(np.asarray(instants, dtype=np.int64), HOUR)
     wanted = np.unique(np.concatenate([hours, hours + 1]))
     if wanted.size > HOURS_MAX:
-        raise InputError("bad-time", f"an ephemeris over {wanted.size} hours is too long to turn")
+        message = f"the ephemeris covers {wanted.size} hours; the limit is {HOURS_MAX}"
+        raise InputError("bad-time", message)
     turns = _rotations(tuple(wanted.tolist()))
     at = np.searchsorted(wanted, hours)
     u = (rest / HOUR)[:, None, None]
@@ -98,17 +118,17 @@ def _celestial_to_teme(instants: IntArray) -> FloatArray:
 
 @cache
 def _skyfield() -> Any:
-    """Skyfield's time scale, from the tables in its own package."""
-    from skyfield.api import load  # 0.2 s: only celestial frames and atomic time need it
+    """Return Skyfield's `Timescale`, built from its bundled tables without any download."""
+    from skyfield.api import load  # takes 0.2 s; only celestial frames and atomic time need it
 
     return load.timescale(builtin=True)
 
 
 @lru_cache(maxsize=16)
 def _rotations(hours: tuple[int, ...]) -> FloatArray:
-    """Rotations from GCRS to TEME at whole hours since 1970, (n, 3, 3).
+    """Return the GCRS-to-TEME rotation matrices at whole hours since 1970, shape (n, 3, 3).
 
-    Ephemerides of one operator cover the same hours, so the last few are kept.
+    Recent results are cached, because one operator's ephemerides cover the same hours.
     """
     from skyfield.sgp4lib import TEME
 
@@ -117,20 +137,21 @@ def _rotations(hours: tuple[int, ...]) -> FloatArray:
 
 
 def _bias() -> FloatArray:
-    """From GCRS to the mean equator and equinox of J2000: 17 milliarcseconds."""
+    """Return the frame bias: the rotation of 17 milliarcseconds from GCRS to mean J2000."""
     from skyfield.framelib import ICRS_to_J2000
 
     return np.asarray(ICRS_to_J2000)
 
 
-# Each time system's seconds ahead of TAI; UTC is behind by its leap seconds.
 _AHEAD_OF_TAI_S = {"TAI": 0.0, "TT": 32.184, "TDT": 32.184, "GPS": -19.0}
+"""Seconds by which each time system is ahead of TAI. UTC uses the leap-second table instead."""
 
 
 def to_utc(system: str, instants: IntArray) -> IntArray:
-    """Instants read in a time system as instants of UTC.
+    """Convert instants from the named time system (UTC, TAI, TT or GPS) to UTC.
 
-    TDB and UT1 are not known. Raises InputError "bad-time-system".
+    Raises:
+        InputError: "bad-time-system" for any other system, including TDB and UT1.
     """
     word = system.upper()
     if word == "UTC":
@@ -146,7 +167,10 @@ def to_utc(system: str, instants: IntArray) -> IntArray:
 
 @cache
 def _leap_table() -> tuple[IntArray, IntArray]:
-    """When (TAI, ns) UTC fell further behind TAI, and by how many ns then; from July 1972."""
+    """Return the TAI instant of each leap second since July 1972, and TAI - UTC after it.
+
+    Both arrays are in nanoseconds. The first offset also applies to all earlier times.
+    """
     scale = _skyfield()
     utc_s = (np.asarray(scale.leap_dates) - 2_440_587.5) * 86_400
     behind = np.asarray(scale.leap_offsets, dtype=np.int64) * SECOND

@@ -1,13 +1,15 @@
-"""Hypatia's three constellations and its 100 cities, number for number, to reproduce its results.
+"""Presets that reproduce the three constellations and 100 cities of the Hypatia simulator.
 
-Hypatia's generator (satgenpy, MIT) writes elements with four decimals, so positions follow from the
-rounded text: the same text is made here and read back. The epoch is 2000-01-01T00:00:00Z; satellite
-n of plane p is node p * S + n, city g node P * S + g.
+Hypatia's generator (satgenpy, MIT licence) writes elements with four decimals, so its positions
+depend on that rounding. This module generates the same TLE text and parses it back. The epoch is
+2000-01-01T00:00:00Z. With P planes of S satellites, satellite n of plane p is node p * S + n, and
+city g is node P * S + g.
 
-`hypatia:` presets link a station with each satellite whose straight line to it is no longer than
-that of a flat Earth's cone. At Telesat's 10 degrees this is 5,845 km where 2,792 km are right:
-65.4% of its ground links at the epoch pass through the Earth. `honest:` presets have the same
-satellites, lasers and cities, and require the stated elevation above the true horizon.
+The `hypatia:` presets use Hypatia's rule for ground links: a station links to every satellite
+within a maximum range, which is computed for a flat Earth. At Telesat's minimum elevation of 10
+degrees that range is 5,845 km instead of the correct 2,792 km, so 65.4% of its ground links at the
+epoch pass through the Earth. The `honest:` presets have the same satellites, laser links and
+cities, but require the minimum elevation above the true horizon.
 """
 
 from __future__ import annotations
@@ -24,18 +26,18 @@ from meshd.sky.stations import GroundStation
 from meshd.sky.timescale import calendar_instant
 
 HYPATIA_EPOCH = calendar_instant(2000, 1, 1)
+"""The epoch of the orbital elements in every Hypatia preset."""
 
 _EARTH_RADIUS_KM = 6_378.135
+"""The Earth's equatorial radius in WGS-72, which Hypatia uses."""
+
 _GRAZING_KM = 80.0
+"""The lowest altitude at which Hypatia lets a laser beam pass over the Earth."""
 
 
 @dataclass(frozen=True, slots=True)
 class HypatiaShell:
-    """One of the three shells of Hypatia's paper (Kassing et al., IMC 2020).
-
-    `cone_km` is the radius of a satellite's area on a flat Earth; where it is None it follows from
-    the elevation.
-    """
+    """Parameters of one of the three shells in Hypatia's paper (Kassing et al., IMC 2020)."""
 
     title: str
     planes: int
@@ -45,6 +47,7 @@ class HypatiaShell:
     mean_motion_rev_day: float
     min_elevation_deg: float
     cone_km: float | None = None
+    """Radius of a satellite's footprint on a flat Earth; None derives it from the elevation."""
 
     @property
     def total(self) -> int:
@@ -52,7 +55,7 @@ class HypatiaShell:
 
     @property
     def ground_range_max_km(self) -> float:
-        """The longest ground link under Hypatia's rule."""
+        """The maximum ground link length: the distance to the edge of the flat-Earth footprint."""
         cone = self.cone_km
         if cone is None:
             cone = self.altitude_km / math.tan(math.radians(self.min_elevation_deg))
@@ -60,7 +63,7 @@ class HypatiaShell:
 
     @property
     def isl_range_max_km(self) -> float:
-        """The longest laser: it grazes the sphere 80 km over the Earth."""
+        """The maximum laser link length, at which the beam passes 80 km above the Earth."""
         radius = _EARTH_RADIUS_KM + self.altitude_km
         return 2 * math.sqrt(radius**2 - (_EARTH_RADIUS_KM + _GRAZING_KM) ** 2)
 
@@ -70,19 +73,26 @@ HYPATIA_SHELLS: dict[str, HypatiaShell] = {
     "starlink_550": HypatiaShell("Starlink-550", 72, 22, 550.0, 53.0, 15.19, 25.0, 940.7),
     "telesat_1015": HypatiaShell("Telesat-1015", 27, 13, 1015.0, 98.98, 13.66, 10.0),
 }
+"""Hypatia's three shells, keyed by preset name without the prefix."""
 
 HYPATIA_RULES = ("hypatia:", "honest:")
+"""Prefixes of preset names: `hypatia:` limits ground links by range, `honest:` by elevation."""
 
 HYPATIA_PRESETS: dict[str, HypatiaShell] = {
     rule + name: shell for rule in HYPATIA_RULES for name, shell in HYPATIA_SHELLS.items()
 }
+"""The shell of each Hypatia preset, keyed by its full name, such as `honest:kuiper_630`."""
 
 
 def preset_folder(name: str) -> HypatiaFolder:
-    """The folder that Hypatia would write for a preset of HYPATIA_PRESETS.
+    """Return the contents of the folder that Hypatia would generate for a preset.
 
-    Under `honest:` ground links have no limit but the minimum elevation. Raises NotFound
-    "unknown-constellation" with the nearest names.
+    For an `honest:` preset the folder has no maximum ground link length, so only the minimum
+    elevation applies.
+
+    Raises:
+        NotFound: "unknown-constellation" if `name` is not in `HYPATIA_PRESETS`; the message
+            suggests similar names.
     """
     shell = HYPATIA_PRESETS.get(name)
     if shell is None:
@@ -102,14 +112,15 @@ def preset_folder(name: str) -> HypatiaFolder:
 
 
 def hypatia_stations() -> tuple[GroundStation, ...]:
-    """Hypatia's 100 cities in its order, at sea level."""
+    """Return Hypatia's 100 cities as ground stations at sea level, in Hypatia's order."""
     return tuple(GroundStation(*row) for row in HYPATIA_CITIES)
 
 
 def hypatia_plus_grid(planes: int, slots: int) -> list[tuple[int, int]]:
-    """Hypatia's lasers: a ring in each plane, and equal slots of neighbouring planes.
+    """Return the pairs of satellites that Hypatia's +Grid topology links.
 
-    The last plane is linked with the first, even where they fly in opposite directions.
+    Each satellite links to the next one in its plane and to the same slot in the next plane. The
+    last plane links to the first, even if the two travel in opposite directions.
     """
     pairs = []
     for plane in range(planes):
@@ -122,7 +133,7 @@ def hypatia_plus_grid(planes: int, slots: int) -> list[tuple[int, int]]:
 
 
 def shell_tle(shell: HypatiaShell) -> str:
-    """The shell as satgenpy writes it, without the first line of its file."""
+    """Return the shell's TLE text exactly as satgenpy writes it, without the header line."""
     lines = []
     for node in range(shell.total):
         plane, slot = divmod(node, shell.slots)
@@ -245,9 +256,9 @@ HYPATIA_CITIES: tuple[tuple[str, float, float], ...] = (
     ("Fortaleza", -3.74117, -38.543575),
     ("Kunming", 25.03889, 102.71833),
 )
-"""The 100 most populous cities: name, latitude, longitude.
+"""The 100 most populous cities as (name, latitude, longitude), in degrees north and east.
 
 Names, coordinates and order are those of Hypatia's
-`ground_stations_cities_sorted_by_estimated_2025_pop` (from GeoNames and UN estimates), so that
-city g is its ground station g.
+`ground_stations_cities_sorted_by_estimated_2025_pop` (from GeoNames and UN estimates), so entry g
+is Hypatia's ground station g.
 """

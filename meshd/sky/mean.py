@@ -1,4 +1,4 @@
-"""Mean elements of many satellites at one instant, as SGP4 carries them forward."""
+"""Computes the mean orbital elements of many satellites at a common instant."""
 
 from __future__ import annotations
 
@@ -12,28 +12,38 @@ from meshd.sky.secular import SecularOrbits
 from meshd.sky.timescale import FloatArray, julian_date
 from protocols.types import Instant
 
-_SGP4_RADIUS_KM = 6_378.135  # WGS-72
+_SGP4_RADIUS_KM = 6_378.135
+"""The Earth's equatorial radius in WGS-72, which is SGP4's unit of length."""
 
-_ROUND = 0.01
-"""J2 speeds a circular orbit up, so that its state looks like one of a slight ellipse."""
+_CIRCULAR_BELOW = 0.01
+"""Eccentricity below which an orbit derived from a state vector is treated as circular.
+
+J2 speeds up a circular orbit, so its state vector looks slightly elliptical.
+"""
 
 
 class MeanElements(NamedTuple):
-    """Columns, one entry a satellite; NaN where SGP4 fails. Angles in radians, [0, 2 pi)."""
+    """Mean orbital elements as arrays with one entry per satellite.
+
+    Angles are in radians, in [0, 2 pi). Entries are NaN for satellites that SGP4 cannot propagate.
+    """
 
     altitude_km: FloatArray
-    """Mean semi-major axis above the equatorial radius."""
+    """The mean semi-major axis minus the Earth's equatorial radius."""
     eccentricity: FloatArray
     inclination: FloatArray
     raan: FloatArray
+    """The right ascension of the ascending node."""
     latitude: FloatArray
-    """Argument of latitude: of perigee plus mean anomaly."""
+    """The mean argument of latitude: argument of perigee plus mean anomaly."""
 
 
 def mean_elements(satellites: Propagator, at: Instant) -> MeanElements:
-    """Brouwer mean elements with secular rates and drag, from one SGP4 call a satellite.
+    """Return the mean orbital elements of every satellite at `at`.
 
-    Walker shells have no others than those of their states. Tables of states have NaN.
+    For SGP4 satellites these are Brouwer mean elements, advanced by secular rates and drag with one
+    SGP4 call each. For Walker shells they are derived from the state vectors. Satellites with
+    tabulated ephemerides get NaN.
     """
     rows = _rows(satellites, at)
     turn = 2 * math.pi
@@ -58,9 +68,10 @@ def _rows(satellites: Propagator, at: Instant) -> FloatArray:
 
 
 def _of_states(positions: FloatArray, velocities: FloatArray) -> FloatArray:
-    """Elements of the ellipses through states (1, n, 3), in km and km/s (Vallado, RV2COE).
+    """Return the osculating elements of state vectors, one row per satellite (Vallado, RV2COE).
 
-    The argument of latitude is the true one, which is the mean one on a circle.
+    The inputs have shape (1, n, 3), in km and km/s. The columns are those of `MeanElements`. The
+    argument of latitude is the true one, which equals the mean one for a circular orbit.
     """
     r = positions[0]
     v = velocities[0]
@@ -68,14 +79,14 @@ def _of_states(positions: FloatArray, velocities: FloatArray) -> FloatArray:
     normal = np.cross(r, v)
     normal /= np.linalg.norm(normal, axis=1)[:, None]
     axis = 1 / (2 / radius - (v**2).sum(axis=1) / MU_KM3_S2)
-    lean = np.cross(v, np.cross(r, v)) / MU_KM3_S2 - r / radius[:, None]
-    eccentricity = np.linalg.norm(lean, axis=1)
+    eccentricity_vector = np.cross(v, np.cross(r, v)) / MU_KM3_S2 - r / radius[:, None]
+    eccentricity = np.linalg.norm(eccentricity_vector, axis=1)
     node = np.stack([-normal[:, 1], normal[:, 0], np.zeros(radius.size)], axis=1)
     latitude = np.arctan2((np.cross(node, r) * normal).sum(axis=1), (node * r).sum(axis=1))
     return np.column_stack(
         [
-            np.where(eccentricity < _ROUND, radius, axis) - EARTH_RADIUS_KM,
-            np.where(eccentricity < _ROUND, 0.0, eccentricity),
+            np.where(eccentricity < _CIRCULAR_BELOW, radius, axis) - EARTH_RADIUS_KM,
+            np.where(eccentricity < _CIRCULAR_BELOW, 0.0, eccentricity),
             np.arccos(normal[:, 2]),
             np.arctan2(normal[:, 0], -normal[:, 1]),
             latitude,

@@ -1,4 +1,4 @@
-"""Resolves a place typed by a user: a satellite, a station, a city, a point or a node number."""
+"""Resolves a place that a user has typed: a site name, a city, coordinates or a node number."""
 
 from __future__ import annotations
 
@@ -13,14 +13,18 @@ from protocols.errors import InputError, NotFound
 from protocols.types import Instant
 
 NEAR_KM = 50.0
-"""A sky that comes with stations has one for every city within this distance of it."""
+"""Distance within which a city resolves to an existing station of a Hypatia constellation."""
 
 
 def place_in(sky: Sky, place: str) -> int | GroundStation:
-    """The site of a name, or the city or point to add to the sky as a station.
+    """Resolve a place to the index of an existing site, or to a new ground station to add.
 
-    Hypatia's skies also have its node numbers, and other names of its cities (`Saint Petersburg`,
-    `New York`). Raises NotFound "unknown-site".
+    In a Hypatia constellation, `place` may also be a node number, or the usual name of a city that
+    Hypatia spells differently (`Saint Petersburg`, `New York`).
+
+    Raises:
+        NotFound: "unknown-site" if nothing matches.
+        InputError: "bad-station" for invalid coordinates.
     """
     if sky.wiring is not None and place.isascii() and place.isdigit() and len(place) < 8:
         if int(place) < sky.n_sites:
@@ -41,9 +45,13 @@ def place_in(sky: Sky, place: str) -> int | GroundStation:
 
 
 def site_in(sky: Sky, place: str) -> int:
-    """The site of a name or point in a daemon's sky, to which no station can be added.
+    """Return the index of the existing site that a name or coordinates refer to.
 
-    Raises NotFound "unknown-site", InputError "bad-station".
+    This is for a running daemon, whose constellation cannot gain stations.
+
+    Raises:
+        NotFound: "unknown-site" if no site has this name.
+        InputError: "bad-station" if the coordinates are invalid or match no station.
     """
     if "," not in place or parse_point(place) is None:
         return sky.index_of(place)
@@ -56,9 +64,16 @@ def site_in(sky: Sky, place: str) -> int:
 
 
 def with_places(sky: Sky, places: Sequence[str]) -> tuple[Sky, tuple[str, ...]]:
-    """The sky with a station at each city and point, and the names of all places in it.
+    """Add a ground station for each new city or coordinate pair among `places`.
 
-    A name may be that of a point among the places. Raises as `place_in`, and "duplicate-name".
+    A place may refer by name to coordinates that another entry defines, as in `Cape=33.9S,18.4E`.
+
+    Returns:
+        The extended constellation, and the site name of each place in order.
+
+    Raises:
+        NotFound: "unknown-site" if a place matches nothing.
+        InputError: "bad-station" for invalid coordinates, or "duplicate-name".
     """
     points = [place_in(sky, place) for place in places if "=" in place]
     named = {fold(point.name): point for point in points if not isinstance(point, int)}
@@ -69,9 +84,13 @@ def with_places(sky: Sky, places: Sequence[str]) -> tuple[Sky, tuple[str, ...]]:
 
 
 def point_of(text: str) -> GroundStation:
-    """A city, or a point such as `50.1,-20.3` or `Cape=33.9S,18.4E,25`.
+    """Return a ground station for a city, or for coordinates such as `Cape=33.9S,18.4E,25`.
 
-    Raises NotFound "unknown-city", InputError "bad-station" for impossible coordinates.
+    The name and the height in metres are optional, as in `50.1,-20.3`.
+
+    Raises:
+        NotFound: "unknown-city" if the text is neither coordinates nor a known city.
+        InputError: "bad-station" for invalid coordinates.
     """
     point = parse_point(text)
     if point is None:
@@ -80,7 +99,7 @@ def point_of(text: str) -> GroundStation:
 
 
 def first_instant(sky: Sky, now: Instant) -> Instant:
-    """The default instant of a query: now, or for one of Hypatia's skies its epoch."""
+    """Return the default time of a query: `now`, or the epoch of a Hypatia constellation."""
     epochs = sky.satellites.epochs()
     return now if sky.wiring is None or epochs is None else int(epochs[0])
 

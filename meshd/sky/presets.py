@@ -1,4 +1,4 @@
-"""Constellations that have a name: filings and studies, with where their numbers come from."""
+"""Named constellations from regulatory filings and papers, each with the source of its numbers."""
 
 from __future__ import annotations
 
@@ -13,9 +13,6 @@ from meshd.sky.propagate import sun_synchronous_deg
 from meshd.sky.timescale import gmst
 from meshd.sky.walker import WALKER_EPOCH, Pattern, Shell, closest_approach_km
 
-# name: planes x slots, altitude, inclination, pattern, F, lowest elevation, source.
-# Where no source gives F, it is the lowest with the greatest closest approach between satellites
-# of different planes, to 0.1 km; the figure is beside it, and the tests hold it to that.
 _ROWS: tuple[tuple[str, int, int, float, float, Pattern, int, float, str], ...] = (
     (
         "iridium",
@@ -28,10 +25,11 @@ _ROWS: tuple[tuple[str, int, int, float, float, Pattern, int, float, str], ...] 
         8.2,
         "66 satellites; planes 30 degrees apart (31.6 in space), half-slot phasing: 3 x 360/66",
     ),
-    # F = 39 is an estimate from what flies (Stock, Fraire and Hermanns 2022), and the example of
-    # the IETF's draft. Against F = 17, which other tools use: crossing satellites pass at 50 km,
-    # not 20; over 20 cities in +Grid, Tokyo to Sydney takes 1.17 times the great circle, not 2.5,
-    # and the longest twentieth of paths 1.9 times, not 2.4; the median is 1.21, not 1.18.
+    # F = 39 is estimated from the real constellation (Stock, Fraire and Hermanns 2022) and is the
+    # example in the IETF draft. Other tools use F = 17, whose figures follow in parentheses.
+    # Crossing satellites pass at 50 km (20 km). With +Grid links among 20 cities, the ratio of path
+    # length to great circle is 1.17 (2.5) from Tokyo to Sydney, 1.9 (2.4) for the worst 5% of
+    # paths, and 1.21 (1.18) at the median.
     (
         "starlink-1",
         72,
@@ -122,17 +120,24 @@ _ROWS: tuple[tuple[str, int, int, float, float, Pattern, int, float, str], ...] 
         "Bhattacherjee and Singla, CoNEXT 2019: Starlink as filed then, 24 x 66; F: 93.9 km",
     ),
 )
+"""The single-shell presets, as positional arguments of `Shell`.
+
+The columns are name, planes, satellites per plane, altitude, inclination, pattern, Walker phasing
+F, minimum elevation and source. Where no source gives F, it is the result of `best_phasing`. The
+source text then states the resulting closest approach, which the tests verify.
+"""
 
 PRESETS: dict[str, Shell] = {row[0]: Shell(*row) for row in _ROWS}
-"""Single shells by name."""
+"""The presets that consist of a single Walker shell, keyed by name."""
 
 
 @dataclass(frozen=True, slots=True)
 class Constellation:
-    """A named constellation; its shells are made when first needed."""
+    """A named preset of one or more Walker shells, which are built on demand."""
 
     name: str
     source: str
+    """The filing or paper that the numbers come from, and any assumptions."""
     make: Callable[[], tuple[Shell, ...]]
 
     @property
@@ -141,9 +146,11 @@ class Constellation:
 
 
 def shells_of(name_or_code: str) -> tuple[Shell, ...]:
-    """The shells of a preset name (`iridium`), or of a constellation code (`D:550:53:1584/72/39`).
+    """Return the shells of a preset (`iridium`) or a constellation code (`D:550:53:1584/72/39`).
 
-    Raises NotFound "unknown-constellation" with the nearest presets, InputError "bad-code".
+    Raises:
+        NotFound: "unknown-constellation" for an unknown preset; the message suggests similar names.
+        InputError: "bad-code" or "bad-shell" for an invalid code.
     """
     word = name_or_code.strip()
     if ":" in word:
@@ -155,23 +162,29 @@ def shells_of(name_or_code: str) -> tuple[Shell, ...]:
 
 
 def _together(*names: str) -> Callable[[], tuple[Shell, ...]]:
+    """Return a function that returns the named single-shell presets as one constellation."""
     return lambda: tuple(PRESETS[name] for name in names)
 
 
 # --- data centres in orbit ------------------------------------------------------------------------
 
 _LAYERS_KM = tuple(525.0 + 50.0 * layer for layer in range(30))
-"""Middles of 30 bands of 50 km, which fill 500 to 2,000 km."""
+"""Altitudes of the data-centre shells: the centres of 30 bands of 50 km from 500 to 2,000 km."""
 
 _DUSK_DEG = (math.degrees(gmst(WALKER_EPOCH)) + 90.0) % 360.0
-"""The node that is crossed at 18:00 local mean time: at noon UTC the mean Sun is over Greenwich."""
+"""Right ascension of the ascending node of a dawn-dusk orbit at `WALKER_EPOCH`.
+
+Satellites cross this node at 18:00 local mean time. The epoch is noon UTC, when the mean Sun is
+over Greenwich, so the node is 90 degrees east of Greenwich.
+"""
 
 
 @cache
 def _data_centre(name: str, planes: int, slots: int) -> tuple[Shell, ...]:
-    """One shell in each band, 30 degrees and sun-synchronous by turns.
+    """Return one shell per altitude band, alternately inclined 30 degrees and sun-synchronous.
 
-    In a dense one satellites cross at a few km: a real one would spread its planes over the band.
+    In a dense shell, satellites pass within a few km of each other. A real constellation would
+    spread its planes over the band.
     """
     shells = []
     for layer, altitude_km in enumerate(_LAYERS_KM):
@@ -183,7 +196,11 @@ def _data_centre(name: str, planes: int, slots: int) -> tuple[Shell, ...]:
 
 @cache
 def _rings(name: str, every_10_km: tuple[int, int], slots: int) -> tuple[Shell, ...]:
-    """Dawn-dusk planes from one altitude to another: their nodes are crossed at 18:00 all year."""
+    """Return dawn-dusk planes at 10 km steps in altitude, each as a shell of `slots` satellites.
+
+    `every_10_km` is the lowest and the highest altitude. The planes are sun-synchronous, so their
+    ascending nodes stay at 18:00 local time all year.
+    """
     lowest_km, highest_km = every_10_km
     return tuple(
         Shell(
@@ -202,10 +219,11 @@ def _rings(name: str, every_10_km: tuple[int, int], slots: int) -> tuple[Shell, 
 
 @cache
 def _cluster() -> tuple[Shell, ...]:
-    """81 satellites that circle each other within 1 km: one, and rings of 8, 16, 24 and 32.
+    """Return a formation of 81 satellites within 1 km: a centre and rings of 8, 16, 24 and 32.
 
-    On an orbit of eccentricity e a satellite circles the mean one on an ellipse of a e by 2 a e;
-    all have one plane and one semi-major axis, so J2 turns the whole without tearing it.
+    Each satellite is a shell of its own. With semi-major axis a and eccentricity e, it circles the
+    centre on an ellipse with semi-axes a * e and 2 * a * e. All share one plane and one semi-major
+    axis, so J2 rotates the formation without dispersing it.
     """
     tilt_deg = round(sun_synchronous_deg(650.0), 3)
     node_deg = round(_DUSK_DEG, 3)
@@ -227,12 +245,16 @@ def _cluster() -> tuple[Shell, ...]:
 
 
 def best_phasing(shell: Shell) -> int:
-    """The lowest F with the greatest closest approach, to 0.1 km so that all processors agree."""
+    """Return the Walker phasing F that keeps satellites of different planes furthest apart.
+
+    Closest approaches are rounded to 0.1 km so that all CPUs agree. The lowest F wins a tie.
+    """
     every = (replace(shell, phasing=f) for f in range(shell.planes))
     return max(every, key=lambda s: (round(closest_approach_km(s), 1), -s.phasing)).phasing
 
 
 _ODC = "after FCC SAT-LOA-20260108-00016: 30 degrees and sun-synchronous, 500-2,000 km, shells of"
+"""The common start of the source text of the orbital data centre (`odc-*`) presets."""
 
 _GROUPS: tuple[tuple[str, str, Callable[[], tuple[Shell, ...]]], ...] = (
     (
@@ -276,19 +298,20 @@ _GROUPS: tuple[tuple[str, str, Callable[[], tuple[Shell, ...]]], ...] = (
         _cluster,
     ),
 )
+"""The presets with several shells, as (name, source, function that builds the shells)."""
 
 CONSTELLATIONS: dict[str, Constellation] = {
     **{name: Constellation(name, s.source, _together(name)) for name, s in PRESETS.items()},
     **{name: Constellation(name, source, make) for name, source, make in _GROUPS},
 }
-"""All that have a name: single shells, then groups of them."""
+"""Every Walker preset by name: first the single shells, then those with several."""
 
 
-# --- shells that people give ---------------------------------------------------------------------
+# --- user-defined shells -------------------------------------------------------------------------
 
 
 def shell_warnings(shells: Iterable[Shell]) -> list[str]:
-    """A line for each shell whose planes and slots seem exchanged."""
+    """Return a warning for each shell that looks like a preset with planes and slots swapped."""
     warnings = []
     for shell in shells:
         for known in PRESETS.values():

@@ -1,7 +1,8 @@
-"""From elements to states: SGP4 for real satellites, and the interface of every propagator.
+"""Defines the `Propagator` interface and implements it with SGP4 for real satellites.
 
-Positions (km) and velocities (km/s) are in SGP4's frame: true equator, mean equinox (TEME). Arrays
-are (instants, satellites, 3).
+A propagator computes satellite states, that is, positions (km) and velocities (km/s), at given
+instants. States are in SGP4's frame, TEME (true equator, mean equinox), as arrays of shape
+(instants, satellites, 3). The module also has the formulas for the secular drift caused by J2.
 """
 
 from __future__ import annotations
@@ -20,81 +21,106 @@ from meshd.sky.elements import Elements, digest_of, print_of
 from meshd.sky.timescale import FloatArray, IntArray, julian_date, julian_dates
 from protocols.types import Instant
 
-# WGS-84 (NIMA TR8350.2), and J2 of EGM96.
 MU_KM3_S2 = 398_600.4418
+"""The Earth's gravitational parameter in WGS-84 (NIMA TR8350.2)."""
+
 EARTH_RADIUS_KM = 6_378.137
+"""The Earth's equatorial radius in WGS-84 (NIMA TR8350.2)."""
+
 J2 = 1.08262668e-3
+"""The second zonal harmonic of the Earth's gravity field, which measures oblateness (EGM96)."""
 
 TROPICAL_YEAR_S = 365.242190 * 86_400
+"""Length of the tropical year, in which a sun-synchronous orbit's node turns once."""
 
 States: TypeAlias = tuple[FloatArray, FloatArray]
 _BATCH = 32
+"""Number of older element sets that are propagated together in one `SatrecArray`."""
+
 _TLE_LINE = re.compile("[12] [ -~]{67}")
-_SGP4_EPOCH_JD = 2_433_281.5  # 1949 December 31, where sgp4init counts days from
+"""Pattern of a line that is safe to pass to SGP4's TLE parser: 69 printable characters."""
+
+_SGP4_EPOCH_JD = 2_433_281.5
+"""Julian date of 1949 December 31, from which `sgp4init` counts days."""
 
 
 @dataclass(frozen=True, slots=True)
 class PropagationFailure:
-    """A satellite that SGP4 could not place: its index, name, SGP4's code and its meaning."""
+    """A satellite for which no position could be computed, and the reason."""
 
     site: int
     name: str
     code: int
+    """SGP4's error code, or `tables.OUTSIDE_TABLE` for a time outside an ephemeris."""
     reason: str
 
 
 class Propagator(Protocol):
-    """The states of some satellites over time."""
+    """The interface for computing the positions and velocities of a fixed list of satellites."""
 
     @property
     def count(self) -> int: ...
 
     def mean_motions_rad_s(self) -> FloatArray:
-        """The mean motion of each satellite, (satellites,)."""
+        """Return the mean motion of each satellite, shape (satellites,)."""
         ...
 
     def epochs(self) -> IntArray | None:
-        """The epoch of each satellite's elements, (satellites,); None where they do not age."""
+        """Return the epoch of each satellite's orbit data, or None for orbits that never age."""
         ...
 
     def states(self, instants: IntArray) -> States:
-        """Positions and velocities, each (instants, satellites, 3); NaN where one failed."""
+        """Return positions (km) and velocities (km/s), each of shape (instants, satellites, 3).
+
+        An entry is NaN if the satellite has no state at that instant.
+        """
         ...
 
     def orbits(self, instants: IntArray) -> States:
-        """As `states`, but continued beyond the end of a table: to select pairs, not to aim."""
+        """Return states as `states` does, but extrapolate beyond the ends of ephemeris tables.
+
+        Extrapolated states are accurate enough to choose link partners, but not to aim a laser.
+        """
         ...
 
     def failures(self, instants: IntArray) -> tuple[PropagationFailure, ...]:
-        """The satellites that have no state at one of these instants, with the first reason."""
+        """Return the satellites that lack a state at any of `instants`, with the first reason."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class Sgp4:
-    """SGP4 (AIAA 2006-6753, WGS-72, improved mode) over many real satellites at once."""
+    """A vectorised SGP4 propagator for many satellites (AIAA 2006-6753, WGS-72, improved mode)."""
 
     elements: tuple[Elements, ...]
     _records: tuple[Any, ...] = field(repr=False, compare=False)
-    _made: dict[str, Any] = field(repr=False, compare=False)
-    """Made when first needed: SGP4's array of all, and columns and prints of the elements."""
+    _cache: dict[str, Any] = field(repr=False, compare=False)
+    """Lazily computed values: the `SatrecArray`s, and columns and fingerprints of elements."""
     history: Mapping[int, tuple[Elements, ...]] = field(default_factory=dict, repr=False)
-    """By epoch, all sets of the satellites that have several; `elements` has the last. At each
-    instant the latest that is not after it counts, or else the first."""
+    """All element sets, sorted by epoch, of each satellite that has more than one.
+
+    The key is the satellite's index, and `elements` holds its last set. At each instant the latest
+    set whose epoch has passed is used; before the first epoch, the first set is used.
+    """
 
     @classmethod
     def of(cls, elements: Sequence[Elements]) -> Sgp4:
+        """Create a propagator from one element set per satellite."""
         return cls(tuple(elements), tuple(satrec(e) for e in elements), {})
 
     @classmethod
     def of_histories(cls, satellites: Sequence[tuple[Elements, ...]]) -> Sgp4:
-        """From numbers alone: with its lines, a TLE would differ from its OMM in the last bits."""
+        """Create a propagator from each satellite's element sets, sorted by epoch.
+
+        Only the parsed numbers are used, not the TLE lines. Otherwise a TLE and the equivalent OMM
+        would give results that differ in the last bits.
+        """
         history = {site: sets for site, sets in enumerate(satellites) if len(sets) > 1}
         last = tuple(sets[-1] for sets in satellites)
         return cls(last, tuple(map(_satrec_of_numbers, last)), {}, history)
 
     def during(self, start: Instant, end: Instant) -> Sgp4:
-        """With only the sets that count at some instant of [start, end)."""
+        """Return a propagator with only the element sets in use at some time in [start, end)."""
         every = list(self.elements)
         records = list(self._records)
         history = {}
@@ -107,7 +133,10 @@ class Sgp4:
         return Sgp4(tuple(every), tuple(records), {}, history)
 
     def changed(self, elements: Mapping[int, Elements]) -> Sgp4:
-        """The same satellites, some of them with other elements."""
+        """Return a copy with new elements for the satellites at the given indices.
+
+        The history of those satellites is discarded.
+        """
         every = list(self.elements)
         records = list(self._records)
         prints = list(self._prints())
@@ -119,29 +148,32 @@ class Sgp4:
         return Sgp4(tuple(every), tuple(records), {"prints": prints}, history)
 
     def digest(self) -> str:
-        """As `Catalog.digest`."""
+        """Return a SHA-256 hash (hex) of all element sets, including older ones.
+
+        Without a history it equals the `Catalog.digest` of the same elements.
+        """
         earlier = (print_of(e) for sets in self.history.values() for e in sets[:-1])
         return digest_of((*self._prints(), *earlier))
 
     def _prints(self) -> list[bytes]:
-        if "prints" not in self._made:
-            self._made["prints"] = [print_of(e) for e in self.elements]
-        return self._made["prints"]  # type: ignore[no-any-return]
+        if "prints" not in self._cache:
+            self._cache["prints"] = [print_of(e) for e in self.elements]
+        return self._cache["prints"]  # type: ignore[no-any-return]
 
     @property
     def count(self) -> int:
         return len(self.elements)
 
     def mean_motions_rad_s(self) -> FloatArray:
-        if "motions" not in self._made:
+        if "motions" not in self._cache:
             turns = np.array([e.mean_motion_rev_day for e in self.elements])
-            self._made["motions"] = turns * (2 * math.pi / 86_400)
-        return self._made["motions"]  # type: ignore[no-any-return]
+            self._cache["motions"] = turns * (2 * math.pi / 86_400)
+        return self._cache["motions"]  # type: ignore[no-any-return]
 
     def epochs(self) -> IntArray | None:
-        if "epochs" not in self._made:
-            self._made["epochs"] = np.array([e.epoch for e in self.elements], dtype=np.int64)
-        return self._made["epochs"]  # type: ignore[no-any-return]
+        if "epochs" not in self._cache:
+            self._cache["epochs"] = np.array([e.epoch for e in self.elements], dtype=np.int64)
+        return self._cache["epochs"]  # type: ignore[no-any-return]
 
     def states(self, instants: IntArray) -> States:
         errors, positions, velocities = self._run(instants)
@@ -166,10 +198,11 @@ class Sgp4:
         return tuple(failures)
 
     def _run(self, instants: IntArray) -> tuple[Any, FloatArray, FloatArray]:
+        """Run SGP4; return error codes, positions and velocities, indexed [satellite, instant]."""
         jd, fraction = julian_dates(np.asarray(instants, dtype=np.int64))
-        if "array" not in self._made:
-            self._made["array"] = SatrecArray(list(self._records))
-        errors, positions, velocities = self._made["array"].sgp4(jd, fraction)
+        if "array" not in self._cache:
+            self._cache["array"] = SatrecArray(list(self._records))
+        errors, positions, velocities = self._cache["array"].sgp4(jd, fraction)
         for first, last, sites, array in self._earlier():
             is_due = (first[:, None] <= instants) & (instants < last[:, None])
             if is_due.any():
@@ -181,15 +214,19 @@ class Sgp4:
         return errors, positions, velocities
 
     def _earlier(self) -> list[tuple[IntArray, IntArray, IntArray, Any]]:
-        """Earlier sets in batches of like times: from when, until when, whose, SGP4's array."""
-        if "earlier" not in self._made:
+        """Return the older element sets from `history`, in batches sorted by time of use.
+
+        Each batch holds the sets' start times, end times and satellite indices, and their
+        `SatrecArray`.
+        """
+        if "earlier" not in self._cache:
             spans = sorted(
                 (e.epoch if number else -(1 << 63), after.epoch, site, number)
                 for site, sets in self.history.items()
                 for number, (e, after) in enumerate(pairwise(sets))
             )
             batches = (spans[at : at + _BATCH] for at in range(0, len(spans), _BATCH))
-            self._made["earlier"] = [
+            self._cache["earlier"] = [
                 (
                     *np.array(batch).T[:3],
                     SatrecArray(
@@ -198,10 +235,13 @@ class Sgp4:
                 )
                 for batch in batches
             ]
-        return self._made["earlier"]  # type: ignore[no-any-return]
+        return self._cache["earlier"]  # type: ignore[no-any-return]
 
     def orbit(self, satellite: int, instants: IntArray) -> States:
-        """Positions and velocities of one satellite, each (instants, 3); NaN where it failed."""
+        """Return one satellite's positions and velocities, each of shape (instants, 3).
+
+        Only the satellite's last element set is used. Entries are NaN where SGP4 fails.
+        """
         jd, fraction = julian_dates(np.asarray(instants, dtype=np.int64))
         errors, positions, velocities = self._records[satellite].sgp4_array(jd, fraction)
         positions[errors != 0] = np.nan
@@ -211,7 +251,7 @@ class Sgp4:
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """The satellites of several propagators, one after another."""
+    """A propagator that concatenates the satellites of several propagators, in order."""
 
     parts: tuple[Propagator, ...]
 
@@ -248,14 +288,16 @@ def _side_by_side(each: Sequence[States]) -> States:
 
 
 def satrec(e: Elements) -> Any:
-    """SGP4's own record of elements: from the TLE's digits when they are at hand."""
-    if _TLE_LINE.fullmatch(e.line1) and _TLE_LINE.fullmatch(e.line2):  # gossip brings any text
+    """Return the SGP4 library's `Satrec` for `e`, built from its TLE lines if it has them."""
+    if _TLE_LINE.fullmatch(e.line1) and _TLE_LINE.fullmatch(
+        e.line2
+    ):  # gossiped lines are untrusted
         return Satrec.twoline2rv(e.line1, e.line2, WGS72)
     return _satrec_of_numbers(e)
 
 
 def set_numbers(sets: Sequence[Elements], instants: IntArray) -> IntArray:
-    """Which of a satellite's sets counts at each instant."""
+    """Return, for each instant, the index of the element set in use; `sets` is in epoch order."""
     return np.searchsorted([e.epoch for e in sets[1:]], instants, side="right")
 
 
@@ -264,7 +306,7 @@ def _satrec_of_numbers(e: Elements) -> Any:
     jd, fraction = julian_date(e.epoch)
     minutes_per_day = 1_440.0
     radians = math.pi / 180
-    rate = 2 * math.pi / minutes_per_day  # rad/min in one rev/day
+    rate = 2 * math.pi / minutes_per_day  # converts rev/day to rad/min
     record.sgp4init(
         WGS72,
         "i",
@@ -284,12 +326,12 @@ def _satrec_of_numbers(e: Elements) -> Any:
 
 
 def mean_motion_rad_s(altitude_km: float) -> float:
-    """Two-body mean motion of a circular orbit at an altitude above the equatorial radius."""
+    """Return the two-body mean motion of a circular orbit at an altitude above the equator."""
     return math.sqrt(MU_KM3_S2 / (EARTH_RADIUS_KM + altitude_km) ** 3)
 
 
 class Rates(NamedTuple):
-    """Rates of an orbit's node, perigee and mean anomaly, in rad/s."""
+    """Secular rates of an orbit's ascending node, perigee and mean anomaly, in rad/s."""
 
     node: float
     perigee: float
@@ -297,14 +339,15 @@ class Rates(NamedTuple):
 
     @property
     def latitude(self) -> float:
-        """Of the argument of latitude, on a circle."""
+        """The rate of the argument of latitude of a circular orbit, in rad/s."""
         return self.perigee + self.anomaly
 
 
 def j2_rates_rad_s(altitude_km: float, inclination_deg: float, eccentricity: float = 0.0) -> Rates:
-    """Secular rates at a mean altitude (of the semi-major axis), first order in J2.
+    """Return the secular rates of an orbit under the Earth's oblateness, to first order in J2.
 
-    Vallado, Fundamentals of Astrodynamics, section 9.6.
+    `altitude_km` is the semi-major axis minus the equatorial radius. See Vallado, Fundamentals of
+    Astrodynamics, section 9.6.
     """
     n = mean_motion_rad_s(altitude_km)
     c = math.cos(math.radians(inclination_deg))
@@ -318,9 +361,12 @@ def j2_rates_rad_s(altitude_km: float, inclination_deg: float, eccentricity: flo
 
 
 def sun_synchronous_deg(altitude_km: float) -> float:
-    """The inclination at which J2 turns a circular orbit's node once in a tropical year.
+    """Return the inclination that makes a circular orbit at this altitude sun-synchronous.
 
-    Raises ValueError above 5,980 km, where no inclination does.
+    At that inclination J2 turns the ascending node once per tropical year.
+
+    Raises:
+        ValueError: If the altitude is above 5,980 km, where no such inclination exists.
     """
     per_cosine = j2_rates_rad_s(altitude_km, 0.0).node
     return math.degrees(math.acos(2 * math.pi / (TROPICAL_YEAR_S * per_cosine)))

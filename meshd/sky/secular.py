@@ -1,4 +1,4 @@
-"""Walker shells in flight: orbits that only J2's steady drift disturbs."""
+"""Propagates Walker shells analytically, with the secular drift of J2 as the only perturbation."""
 
 from __future__ import annotations
 
@@ -22,13 +22,16 @@ from meshd.sky.propagate import (
 from meshd.sky.timescale import FloatArray, IntArray
 from meshd.sky.walker import WALKER_EPOCH, Shell
 
-# Kernels are imported where they are called: numba takes 0.3 s.
+# Kernels are imported lazily, because importing numba takes 0.3 s.
 if TYPE_CHECKING:
     from meshd.kernels.orbits import Ellipses, Planes
 
 
 def propagator_of_shells(shells: Sequence[Shell]) -> Propagator:
-    """The propagator of shells in order: circular ones by the plane, ellipses one by one."""
+    """Return one propagator for the satellites of all `shells`, in order.
+
+    Circular shells are computed per plane, and elliptical shells per satellite.
+    """
     parts: list[Propagator] = []
     for circular, run in groupby(shells, key=lambda shell: shell.ellipse is None):
         alike = tuple(run)
@@ -37,7 +40,7 @@ def propagator_of_shells(shells: Sequence[Shell]) -> Propagator:
 
 
 class SecularOrbits(ABC):
-    """Orbits that are known at all times: they neither age nor fail."""
+    """Base class of analytic propagators, which are valid at all times and never fail."""
 
     __slots__ = ()
 
@@ -47,7 +50,10 @@ class SecularOrbits(ABC):
 
     @abstractmethod
     def _place(self, since: IntArray, positions: FloatArray, velocities: FloatArray) -> None:
-        """Fill in the states at instants counted from WALKER_EPOCH, (instants, satellites, 3)."""
+        """Fill `positions` and `velocities`, both of shape (instants, satellites, 3).
+
+        `since` holds the instants as nanoseconds after `WALKER_EPOCH`.
+        """
 
     def epochs(self) -> IntArray | None:
         return None
@@ -68,9 +74,10 @@ class SecularOrbits(ABC):
 
 @dataclass(frozen=True, slots=True)
 class CircularJ2(SecularOrbits):
-    """Circular orbits whose nodes and arguments of latitude drift with J2, a million and more.
+    """A propagator for circular orbits whose node and argument of latitude drift with J2.
 
-    What is kept grows with planes, not satellites.
+    Its memory grows with the number of planes rather than satellites, so it scales to a million
+    satellites and more.
     """
 
     planes: Planes = field(repr=False, compare=False)
@@ -123,7 +130,7 @@ class CircularJ2(SecularOrbits):
 
 @dataclass(frozen=True, slots=True)
 class EllipticJ2(SecularOrbits):
-    """Ellipses whose nodes, perigees and mean anomalies drift with J2."""
+    """A propagator for elliptical orbits whose node, perigee and mean anomaly drift with J2."""
 
     ellipses: Ellipses = field(repr=False, compare=False)
 
@@ -148,7 +155,7 @@ class EllipticJ2(SecularOrbits):
 
 
 def _nodes_and_anomalies(shell: Shell) -> tuple[FloatArray, FloatArray]:
-    """Of each plane at the epoch, in radians: its node, and where its first satellite is."""
+    """Return each plane's ascending node and first satellite's anomaly at the epoch, in radians."""
     plane = np.arange(shell.planes)
     node = shell.raan_offset_deg + plane * (shell.arc_deg / shell.planes)
     anomaly = shell.anomaly_offset_deg + plane * (shell.phasing * 360.0 / shell.total)
@@ -156,6 +163,7 @@ def _nodes_and_anomalies(shell: Shell) -> tuple[FloatArray, FloatArray]:
 
 
 def _columns(shell: Shell) -> tuple[FloatArray, ...]:
+    """Return a circular shell's per-plane arrays for `Planes`, from radius to latitude rate."""
     node, latitude = _nodes_and_anomalies(shell)
     rates = j2_rates_rad_s(shell.altitude_km, shell.inclination_deg)
     inclination = math.radians(shell.inclination_deg)
@@ -169,6 +177,7 @@ def _columns(shell: Shell) -> tuple[FloatArray, ...]:
 
 
 def _ellipses(shell: Shell) -> tuple[FloatArray, ...]:
+    """Return an elliptical shell's per-satellite arrays, in the field order of `Ellipses`."""
     assert shell.ellipse is not None
     apogee_km, perigee_km, argp_deg = shell.ellipse
     axis_km = EARTH_RADIUS_KM + (apogee_km + perigee_km) / 2

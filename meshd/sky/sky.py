@@ -1,4 +1,4 @@
-"""The sky: every site, satellites and ground stations, in one fixed order, and where they are."""
+"""Defines `Sky`, a constellation with its ground stations, and the functions that build it."""
 
 from __future__ import annotations
 
@@ -38,23 +38,29 @@ Kind: TypeAlias = Literal["satellite", "ground"]
 
 @dataclass(frozen=True, slots=True)
 class Sky:
-    """All sites: satellites first, in catalogue order, then stations in the order given.
+    """A constellation and its ground stations, which together are called sites.
 
-    `shells` is the Walker structure of the satellites, shell after shell and plane after plane,
-    or empty for a real catalogue; `wiring` is what a folder or preset of Hypatia's prescribes.
-    `digest` is sha256 (hex) over elements, wiring and stations: two nodes with the same digest
-    number the same sites and place them alike.
+    Sites have fixed indices: satellites come first, in catalogue order, followed by stations in the
+    order given.
     """
 
     names: tuple[str, ...]
     kinds: tuple[Kind, ...]
     digest: str
+    """A SHA-256 hash (hex) of the orbits, fixed links and stations.
+
+    Nodes with equal digests give sites the same indices and compute the same positions.
+    """
     satellites: Propagator
     stations: tuple[GroundStation, ...]
     shells: tuple[Shell, ...]
+    """The Walker shells in satellite order, or empty if the orbits come from a catalogue."""
     wiring: FixedLinks | None
+    """The links that a Hypatia folder or preset prescribes; None for other constellations."""
     _index: dict[str, int] = field(repr=False, compare=False)
+    """Site indices by normalised name. Satellites of Walker shells are not listed."""
     _content: str = field(repr=False, compare=False)
+    """The text that describes the satellites and fixed links in the input of `digest`."""
 
     @property
     def n_sites(self) -> int:
@@ -66,12 +72,12 @@ class Sky:
 
     @property
     def elements(self) -> tuple[Elements, ...]:
-        """The element sets of those satellites that have some."""
+        """The latest element set of each satellite that is propagated with SGP4."""
         return self._sgp4.elements if self._sgp4 else ()
 
     @property
     def history(self) -> Mapping[int, tuple[Elements, ...]]:
-        """All sets of those that have several, by epoch."""
+        """All element sets, in epoch order, of each satellite that has several, by site index."""
         return self._sgp4.history if self._sgp4 else {}
 
     @property
@@ -80,12 +86,19 @@ class Sky:
         return first if isinstance(first, Sgp4) else None
 
     def during(self, start: Instant, end: Instant) -> Sky:
-        """The same sky, and its digest, without the sets that count at no instant of a span."""
+        """Return the constellation with only the element sets in use during [start, end).
+
+        The digest is recomputed from the remaining sets.
+        """
         sgp4 = self._sgp4
         return self._with(sgp4, sgp4.during(start, end)) if sgp4 and sgp4.history else self
 
     def index_of(self, name: str) -> int:
-        """The site of this name, whatever its case; NotFound "unknown-site" offers the nearest."""
+        """Return the index of the named site, ignoring case and accents.
+
+        Raises:
+            NotFound: "unknown-site" if there is no such site; the message suggests similar names.
+        """
         site = _find(fold(name), self._index, self.shells)
         if site is None:
             known = (*(station.name for station in self.stations), *self.names)
@@ -93,15 +106,16 @@ class Sky:
         return site
 
     def states(self, at: Instant) -> States:
-        """Inertial positions (km) and velocities (km/s) of all sites, each (n_sites, 3).
+        """Return the inertial positions (km) and velocities (km/s) of all sites at one instant.
 
-        A satellite that SGP4 cannot place has NaN; `failures` names it and says why.
+        Each array has shape (n_sites, 3). A satellite that cannot be propagated has NaN, and
+        `failures` gives the reason.
         """
         positions, velocities = self.states_at(np.array([at], dtype=np.int64))
         return positions[0], velocities[0]
 
     def states_at(self, instants: IntArray) -> States:
-        """`states` over K instants (int64): each (K, n_sites, 3)."""
+        """Return all sites' positions and velocities at K instants, each (K, n_sites, 3)."""
         instants = np.asarray(instants, dtype=np.int64)
         positions, velocities = self.satellites.states(instants)
         if not self.stations:
@@ -113,45 +127,52 @@ class Sky:
         )
 
     def zeniths(self, instants: IntArray) -> FloatArray:
-        """Inertial unit vectors straight up at each station: (K, stations, 3)."""
+        """Return each station's inertial zenith unit vector at K instants, (K, stations, 3)."""
         return to_inertial(zenith(self.stations), np.asarray(instants, dtype=np.int64))
 
     def failures(self, instants: IntArray) -> tuple[PropagationFailure, ...]:
-        """The satellites that have no state at one of these instants, and why."""
+        """Return the satellites that lack a state at any of `instants`, with the reasons."""
         return self.satellites.failures(np.asarray(instants, dtype=np.int64))
 
     def with_stations(self, stations: Sequence[GroundStation]) -> Sky:
-        """The same satellites seen from other stations."""
+        """Return a copy with the same satellites and with `stations` replacing the stations."""
         names = self.names[: self.n_satellites]
         return _sky(self.satellites, names, stations, self.shells, self._content, self.wiring)
 
     def with_elements(self, satellite: int, elements: Elements) -> Sky:
-        """The same sky after one satellite's elements have changed; raises as `with_newer`."""
+        """Return a copy with new elements for one satellite. See `with_newer` for errors."""
         return self.with_newer({satellite: elements})
 
     def with_newer(self, elements: Mapping[int, Elements]) -> Sky:
-        """The same sky after the elements of some satellites have changed.
+        """Return a copy with new elements for the satellites at the given site indices.
 
-        Raises InputError "bad-elements" where satellites are not propagated from elements.
+        Raises:
+            InputError: "bad-elements" unless all satellites are propagated from elements.
         """
         if not isinstance(self.satellites, Sgp4):
             raise InputError("bad-elements", "the satellites of this sky have no elements")
         return self._with(self.satellites, self.satellites.changed(elements))
 
     def _with(self, before: Sgp4, after: Sgp4) -> Sky:
+        """Return a copy with the SGP4 propagator `before` replaced by `after`, and a new digest."""
         changed: Propagator = after
         if isinstance(self.satellites, Joined):
             changed = Joined((after, *self.satellites.parts[1:]))
         content = self._content.replace(before.digest(), after.digest())
-        digest = hashlib.sha256((content + _told(self.stations)).encode()).hexdigest()
+        digest = hashlib.sha256(
+            (content + _stations_digest_text(self.stations)).encode()
+        ).hexdigest()
         return replace(self, satellites=changed, digest=digest, _content=content)
 
 
 def sky_from_preset(name_or_code: str, stations: Sequence[GroundStation] = ()) -> Sky:
-    """The sky of a preset (`iridium`) or of a constellation code, seen from some stations.
+    """Build a `Sky` from a preset name (`iridium`) or a constellation code, plus `stations`.
 
-    Hypatia's (`hypatia:kuiper_630`) have its cities before any others. Raises what `shells_of`
-    raises, and InputError "bad-station" or "duplicate-name".
+    A Hypatia preset, such as `hypatia:kuiper_630`, puts its own cities before `stations`.
+
+    Raises:
+        NotFound: "unknown-constellation" for an unknown preset.
+        InputError: "bad-code", "bad-shell", "bad-station" or "duplicate-name".
     """
     name = name_or_code.strip().lower()
     if name.startswith(HYPATIA_RULES):
@@ -160,10 +181,14 @@ def sky_from_preset(name_or_code: str, stations: Sequence[GroundStation] = ()) -
 
 
 def sky_from_shells(shells: Sequence[Shell], stations: Sequence[GroundStation] = ()) -> Sky:
-    """The sky of Walker shells in the order given."""
+    """Build a `Sky` from Walker shells, in the order given, plus `stations`.
+
+    Raises:
+        InputError: "bad-shell", "bad-station" or "duplicate-name".
+    """
     checked = tuple(check_shell(shell) for shell in shells)
     if len({fold(shell.name) for shell in checked}) < len(checked):
-        raise InputError("duplicate-name", "two shells have one name")
+        raise InputError("duplicate-name", "two shells have the same name")
     if sum(shell.total for shell in checked) > SATELLITES_MAX:
         raise InputError("bad-shell", f"at most {SATELLITES_MAX} satellites in one sky")
     names = tuple(name for shell in checked for name in shell.satellite_names())
@@ -172,22 +197,24 @@ def sky_from_shells(shells: Sequence[Shell], stations: Sequence[GroundStation] =
 
 
 def sky_from_catalog(catalog: Catalog, stations: Sequence[GroundStation] = ()) -> Sky:
-    """The sky of a catalogue of real satellites, seen from some stations.
+    """Build a `Sky` from a catalogue of orbital elements, plus `stations`.
 
-    Satellites that share a name get their catalogue number after it. Raises InputError
-    "bad-station" or "duplicate-name".
+    Satellites that share a name get their catalogue number appended to it.
+
+    Raises:
+        InputError: "bad-station" or "duplicate-name".
     """
     return sky_from_parts(Sgp4.of(catalog.elements), None, stations)
 
 
 def sky_from_folder(folder: HypatiaFolder, stations: Sequence[GroundStation] = ()) -> Sky:
-    """The sky of a folder of Hypatia's, or of a preset: its own stations, then the others.
+    """Build a `Sky` from a Hypatia folder, with the folder's stations before `stations`.
 
-    A station that has the name of one of the folder's is that one.
+    An entry of `stations` is skipped if the folder already has a station of that name.
     """
     own = {fold(station.name) for station in folder.stations}
     more = [station for station in stations if fold(station.name) not in own]
-    # Neighbours compare digests, so this text is fixed: the class was Wiring in release 0.1.0.
+    # Neighbours compare digests, so this text must match release 0.1.0's, including "Wiring".
     links = ", ".join(f"{f.name}={getattr(folder.wiring, f.name)!r}" for f in fields(FixedLinks))
     wiring_digest = hashlib.sha256(f"Wiring({links})".encode()).hexdigest()
     content = f"catalog {folder.catalog.digest}\nwiring {wiring_digest}\n"
@@ -199,9 +226,12 @@ def sky_from_folder(folder: HypatiaFolder, stations: Sequence[GroundStation] = (
 def sky_from_parts(
     sgp4: Sgp4 | None, tables: Tables | None, stations: Sequence[GroundStation] = ()
 ) -> Sky:
-    """The sky of satellites with elements, then of those with tables of states.
+    """Build a `Sky` from SGP4 satellites, followed by satellites with ephemeris tables.
 
-    Raises InputError "bad-station" or "duplicate-name".
+    At least one of `sgp4` and `tables` must be given.
+
+    Raises:
+        InputError: "bad-station" or "duplicate-name".
     """
     parts: list[Propagator] = [part for part in (sgp4, tables) if part is not None]
     names = (*(site_names(sgp4.elements) if sgp4 else ()), *(tables.names if tables else ()))
@@ -212,7 +242,11 @@ def sky_from_parts(
 
 
 def site_names(elements: Sequence[Elements]) -> tuple[str, ...]:
-    """Satellites that share a name get their number after it, and then their object id."""
+    """Return a site name for each satellite, disambiguating names that occur more than once.
+
+    A shared name gets the catalogue number appended, and then, if it is still shared, the
+    international designator.
+    """
     names = [e.name for e in elements]
     for key in ("norad_id", "object_id"):
         counts = Counter(map(fold, names))
@@ -242,11 +276,12 @@ def _sky(
             raise InputError("duplicate-name", f"two sites are called {name!r}")
     kinds: list[Kind] = ["satellite"] * len(satellite_names)
     kinds += ["ground"] * len(placed)
-    digest = hashlib.sha256((content + _told(placed)).encode()).hexdigest()
+    digest = hashlib.sha256((content + _stations_digest_text(placed)).encode()).hexdigest()
     return Sky(names, tuple(kinds), digest, satellites, placed, shells, wiring, index, content)
 
 
-def _told(stations: Sequence[GroundStation]) -> str:
+def _stations_digest_text(stations: Sequence[GroundStation]) -> str:
+    """Return the text that represents `stations` in the digest. Its format must not change."""
     return "".join(
         f"ground {s.name}|{s.latitude_deg!r}|{s.longitude_deg!r}|{s.altitude_km!r}\n"
         for s in stations
@@ -254,12 +289,14 @@ def _told(stations: Sequence[GroundStation]) -> str:
 
 
 _IN_SHELL = re.compile(r"(?P<shell>.+)-(?P<plane>[1-9]\d*)-(?P<slot>[1-9]\d*)", re.ASCII)
+"""Pattern of a satellite's name in a Walker shell: `<shell>-<plane>-<slot>`."""
 
 
 def _find(folded: str, index: Mapping[str, int], shells: tuple[Shell, ...]) -> int | None:
-    """The site of a folded name: listed, or a place in a shell, whose names follow a rule.
+    """Return the site index for a name normalised by `fold`, or None if there is no such site.
 
-    A list of a million such names would be 150 MB and take seconds to make.
+    Names of satellites in Walker shells are parsed rather than looked up, because an index of a
+    million names would take 150 MB and seconds to build.
     """
     site = index.get(folded)
     match = _IN_SHELL.fullmatch(folded) if site is None and shells else None

@@ -1,6 +1,6 @@
-"""Builds one sky from a constellation's name, or from files of elements and tables of states.
+"""Loads a constellation from a preset, a constellation code, or files of orbital data.
 
-A `LoadedSky` has the sky, the entries that were refused, and warnings.
+The result is a `LoadedSky`, which also reports rejected entries and warnings.
 """
 
 from __future__ import annotations
@@ -30,28 +30,31 @@ from protocols.errors import InputError
 from protocols.types import MINUTE, Instant
 
 REFUSED_LISTED = 5
-"""Refused entries that a message names; `LoadedSky` has all."""
+"""Maximum number of rejected entries listed in a warning. `LoadedSky.refused` has them all."""
 
 
 @dataclass(frozen=True, slots=True)
 class LoadedSky:
-    """A sky, the entries that were refused, and what looks wrong (a line each)."""
+    """A loaded constellation, with the input entries that were rejected and any warnings."""
 
     sky: Sky
     refused: tuple[RejectedEntry, ...] = ()
     cautions: tuple[str, ...] = ()
+    """Warnings about input that was accepted but looks wrong, one line each."""
     filed: tuple[FiledSet, ...] = ()
-    """The sets of satellites that have several."""
+    """The element sets, with file and line, of the satellites that have more than one."""
 
     def during(self, start: Instant, end: Instant) -> LoadedSky:
-        """With the sets that count at no instant of a span among the refused."""
+        """Return a copy in which element sets unused during [start, end) count as rejected."""
         if not self.filed:
             return self
         sky = self.sky.during(start, end)
         used = {*sky.elements, *(e for sets in sky.history.values() for e in sets)}
         unused = (
             each.superseded(
-                "a newer set is there" if each.elements.epoch < start else "its epoch is later"
+                "superseded by a newer element set"
+                if each.elements.epoch < start
+                else "its epoch is after the requested time"
             )
             for each in self.filed
             if each.elements not in used
@@ -59,10 +62,15 @@ class LoadedSky:
         return LoadedSky(sky, (*self.refused, *unused), self.cautions)
 
     def newest(self) -> LoadedSky:
+        """Return a copy that keeps only the newest element set of each satellite."""
         return self.during((1 << 63) - 2, (1 << 63) - 1)
 
     def warnings(self, at: Instant) -> list[str]:
-        """All reasons to doubt this sky at an instant, a line each."""
+        """Return all warnings about using this constellation at `at`, one line each.
+
+        They cover rejected entries, suspicious input, stale elements, elements from the future, and
+        satellites without a position.
+        """
         elements = self.sky.during(at, at + 1).elements
         lines = [
             *describe_rejections(self.refused),
@@ -71,8 +79,9 @@ class LoadedSky:
         ]
         if early := [e for e in elements if e.epoch > at + MINUTE]:
             lines.append(
-                f"{len(early)} of {len(elements)} satellites have no elements from before then, so "
-                f"their first count, such as {early[0].name}'s of {format_time(early[0].epoch)}"
+                f"{len(early)} of {len(elements)} satellites have no elements from before that "
+                f"time, so their earliest are used, such as {early[0].name}'s from "
+                f"{format_time(early[0].epoch)}"
             )
         lost = self.sky.failures(np.array([at], dtype=np.int64))
         if lost:
@@ -84,7 +93,7 @@ class LoadedSky:
 
 
 def sky_from_constellation(name_or_code: str, stations: Sequence[GroundStation] = ()) -> LoadedSky:
-    """The sky of a preset or a constellation code; raises what `sky_from_preset` raises."""
+    """Load a preset or a constellation code, with warnings. Errors are as in `sky_from_preset`."""
     if name_or_code.strip().lower().startswith(HYPATIA_RULES):
         folder = preset_folder(name_or_code.strip().lower())
         return LoadedSky(
@@ -102,26 +111,35 @@ def sky_from_documents(
     rules: int = SKY_RULES,
     select: Callable[[tuple[str, ...]], Iterable[str]] = lambda names: names,
 ) -> LoadedSky:
-    """The sky of the satellites in some documents, or of those whose names `select` returns.
+    """Load a constellation from files of orbital elements and ephemeris tables.
 
-    A table of a satellite's states counts before its elements, and those with elements come first.
-    A document that cannot be read is refused whole, unless all are: then the first error is raised.
+    If a satellite has both, its ephemeris is used. Satellites with elements come first in the site
+    order. A file that cannot be parsed is rejected as a whole, and the others still load.
+
+    Args:
+        documents: The files' texts, or a `RejectedEntry` for each file that could not be read.
+        stations: Ground stations to add.
+        rules: The version of the rules in `rules.py` for identifying and ordering satellites.
+        select: Receives the names of all satellites and returns those to keep.
+
+    Raises:
+        InputError: The first file's error, if no file is usable.
     """
-    catalogs, segments, refused, doubts = _read_all(documents)
+    catalogs, segments, refused, warnings = _read_all(documents)
     if rules == 1:
         catalog = _merged([catalog for _, catalog in catalogs], refused)
         satellites = [[FiledSet(e, "", 0)] for e in catalog.elements] if catalog else []
     else:
         sets = [FiledSet(e, file, line) for file, each in catalogs for line, e in each.sets]
-        satellites, rivals, twins = identify(sets)
-        refused = [*(item for item in refused if item.code != "superseded"), *rivals]
-        doubts += twins
+        satellites, conflicts, shared_numbers = identify(sets)
+        refused = [*(item for item in refused if item.code != "superseded"), *conflicts]
+        warnings += shared_numbers
         unique = {segment.digest: segment for segment in segments}
         segments = sorted(unique.values(), key=lambda s: (fold(s.name), s.begin, s.digest))
     tabled = {fold(segment.name): segment.name for segment in segments}
     for own in satellites if tabled else ():
         if fold(own[-1].elements.name) in tabled:
-            refused += [each.superseded("a table of its states is used") for each in own]
+            refused += [each.superseded("its ephemeris is used instead") for each in own]
     satellites = [own for own in satellites if fold(own[-1].elements.name) not in tabled]
     chosen = set(select((*(own[-1].elements.name for own in satellites), *tabled.values())))
     satellites = [own for own in satellites if own[-1].elements.name in chosen]
@@ -132,17 +150,17 @@ def sky_from_documents(
         sgp4 if histories else None, Tables.of(segments) if segments else None, stations
     )
     filed = tuple(each for own in satellites if len(own) > 1 for each in own)
-    return LoadedSky(sky, tuple(refused), tuple(doubts), filed)
+    return LoadedSky(sky, tuple(refused), tuple(warnings), filed)
 
 
 def _read_all(
     documents: Iterable[Document | RejectedEntry],
 ) -> tuple[list[tuple[str, Catalog]], list[Segment], list[RejectedEntry], list[str]]:
-    """Catalogues with their files, tables, what was refused, and warnings."""
+    """Parse documents into (file, catalogue) pairs, ephemeris segments, rejections and warnings."""
     catalogs = []
     segments = list[Segment]()
     refused = []
-    doubts = list[str]()
+    warnings = list[str]()
     states = 0
     for document in documents:
         if isinstance(document, RejectedEntry):
@@ -153,10 +171,10 @@ def _read_all(
         except InputError as error:
             refused.append(RejectedEntry(0, "", error.code, error.message, document.file))
             continue
-        doubts += filter(None, [document.warning])
+        warnings += filter(None, [document.warning])
         if isinstance(content, Catalog):
             catalogs.append((document.file, content))
-            doubts += [f"{document.file}: {doubt}" for doubt in content.cautions]
+            warnings += [f"{document.file}: {caution}" for caution in content.cautions]
         else:
             segments += content.segments
             states += sum(segment.instants.size for segment in content.segments)
@@ -165,11 +183,11 @@ def _read_all(
     if not catalogs and not segments:
         first = refused[0] if refused else RejectedEntry(0, "", "empty-catalog", "no file to read")
         raise InputError(first.code, ": ".join(filter(None, (first.file, first.reason))))
-    return catalogs, segments, refused, doubts
+    return catalogs, segments, refused, warnings
 
 
 def sky_from_hypatia(texts: Mapping[str, str], stations: Sequence[GroundStation] = ()) -> LoadedSky:
-    """The sky of a folder of Hypatia's, by file name; its own stations come first."""
+    """Load a Hypatia folder, given as texts by file name. Its stations precede `stations`."""
     folder = read_folder(texts)
     return LoadedSky(
         sky_from_folder(folder, stations), cautions=tuple(hypatia.consistency_warnings(folder))
@@ -177,7 +195,7 @@ def sky_from_hypatia(texts: Mapping[str, str], stations: Sequence[GroundStation]
 
 
 def describe_rejections(refused: Sequence[RejectedEntry]) -> list[str]:
-    """The number of refused entries and the first few of them, a line each."""
+    """Return warning lines with the number of rejected entries and the first few of them."""
     if not refused:
         return []
     lines = [f"{len(refused)} refused, the rest is used:"]
@@ -190,6 +208,7 @@ def describe_rejections(refused: Sequence[RejectedEntry]) -> list[str]:
 
 
 def _merged(catalogs: Sequence[Catalog], refused: list[RejectedEntry]) -> Catalog | None:
+    """Merge catalogues under rules version 1, appending superseded sets to `refused`."""
     if len(catalogs) < 2:
         return catalogs[0] if catalogs else None
     whole = make_catalog((0, e) for catalog in catalogs for e in catalog.elements)

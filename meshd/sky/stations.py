@@ -1,4 +1,4 @@
-"""Places on the ground, and where the turning Earth carries them."""
+"""Defines ground stations and converts between geodetic, Earth-fixed and inertial coordinates."""
 
 from __future__ import annotations
 
@@ -11,17 +11,22 @@ import numpy as np
 from meshd.sky.timescale import EARTH_ROTATION_RAD_S, FloatArray, IntArray, gmst_rad
 from protocols.errors import InputError
 
-# WGS-84 ellipsoid (NIMA TR8350.2).
 _A_KM = 6_378.137
+"""The semi-major axis of the WGS-84 ellipsoid (NIMA TR8350.2)."""
+
 _F = 1 / 298.257223563
+"""The flattening of the WGS-84 ellipsoid."""
+
 _E2 = _F * (2 - _F)
+"""The square of the first eccentricity of the WGS-84 ellipsoid."""
+
 EARTH_MEAN_RADIUS_KM = 6_371.0088
-"""IUGG mean radius, for great circles."""
+"""The Earth's mean radius (IUGG), used for great-circle distances."""
 
 
 @dataclass(frozen=True, slots=True)
 class GroundStation:
-    """A named place: geodetic latitude and longitude (east) in degrees, height in km (WGS-84)."""
+    """A named location in WGS-84 geodetic coordinates: degrees north and east, height in km."""
 
     name: str
     latitude_deg: float
@@ -30,7 +35,11 @@ class GroundStation:
 
 
 def check_station(station: GroundStation) -> GroundStation:
-    """The same station, if it is on the Earth; raises InputError "bad-station"."""
+    """Return `station` unchanged if it has a name and coordinates on the Earth.
+
+    Raises:
+        InputError: "bad-station" otherwise; the message gives the valid ranges.
+    """
     s = station
     if not (
         s.name
@@ -39,7 +48,7 @@ def check_station(station: GroundStation) -> GroundStation:
         and -1.0 <= s.altitude_km <= 50.0
     ):
         message = (
-            f"no place on the ground: {s.name!r} at latitude {s.latitude_deg:g}, longitude "
+            f"invalid ground station {s.name!r} at latitude {s.latitude_deg:g}, longitude "
             f"{s.longitude_deg:g}, altitude {s.altitude_km:g} km; latitudes are -90 to 90, "
             "longitudes -180 to 360, altitudes -1 to 50 km"
         )
@@ -48,7 +57,7 @@ def check_station(station: GroundStation) -> GroundStation:
 
 
 def ecef_km(stations: Sequence[GroundStation]) -> FloatArray:
-    """Earth-fixed positions, (stations, 3) km: geodetic to Cartesian on WGS-84."""
+    """Return the stations' Earth-fixed (ECEF) positions on WGS-84, shape (stations, 3)."""
     latitude = np.radians([s.latitude_deg for s in stations])
     longitude = np.radians([s.longitude_deg for s in stations])
     height = np.array([s.altitude_km for s in stations])
@@ -64,7 +73,7 @@ def ecef_km(stations: Sequence[GroundStation]) -> FloatArray:
 
 
 def zenith(stations: Sequence[GroundStation]) -> FloatArray:
-    """Earth-fixed unit vectors straight up (normal to the ellipsoid), (stations, 3)."""
+    """Return each station's Earth-fixed unit normal to the ellipsoid, shape (stations, 3)."""
     latitude = np.radians([s.latitude_deg for s in stations])
     longitude = np.radians([s.longitude_deg for s in stations])
     return np.stack(
@@ -78,9 +87,9 @@ def zenith(stations: Sequence[GroundStation]) -> FloatArray:
 
 
 def to_inertial(fixed: FloatArray, instants: IntArray) -> FloatArray:
-    """Earth-fixed vectors (n, 3) turned by GMST at instants (K,): (K, n, 3).
+    """Rotate n Earth-fixed vectors into the inertial frame at K instants, giving (K, n, 3).
 
-    Polar motion (about 10 m) is left out.
+    The rotation is by Greenwich mean sidereal time. Polar motion (about 10 m) is ignored.
     """
     angle = gmst_rad(instants)[:, None]
     c = np.cos(angle)
@@ -96,7 +105,7 @@ def to_inertial(fixed: FloatArray, instants: IntArray) -> FloatArray:
 
 
 def to_fixed(inertial: FloatArray, instants: IntArray) -> FloatArray:
-    """Inertial vectors (K, n, 3) at instants (K,) turned into the Earth-fixed frame."""
+    """Rotate inertial vectors of shape (K, n, 3), at K instants, into the Earth-fixed frame."""
     angle = gmst_rad(instants)[:, None]
     c = np.cos(angle)
     s = np.sin(angle)
@@ -106,7 +115,10 @@ def to_fixed(inertial: FloatArray, instants: IntArray) -> FloatArray:
 
 
 def station_states(fixed: FloatArray, instants: IntArray) -> tuple[FloatArray, FloatArray]:
-    """Inertial positions (km) and velocities (km/s) of Earth-fixed points, each (K, n, 3)."""
+    """Return the inertial positions (km) and velocities (km/s) of n Earth-fixed points.
+
+    For K instants, each array has shape (K, n, 3).
+    """
     positions = to_inertial(fixed, instants)
     velocities = np.zeros_like(positions)
     velocities[..., 0] = -EARTH_ROTATION_RAD_S * positions[..., 1]
@@ -115,9 +127,10 @@ def station_states(fixed: FloatArray, instants: IntArray) -> tuple[FloatArray, F
 
 
 def geodetic(fixed: FloatArray) -> tuple[float, float, float]:
-    """(latitude deg, longitude deg, height km) on WGS-84 of one Earth-fixed position in km.
+    """Convert an Earth-fixed position in km to WGS-84 latitude, longitude and height.
 
-    Bowring's iteration, to 1e-9 degrees above the surface.
+    Angles are in degrees and the height is in km. Bowring's iteration is used, which is accurate to
+    1e-9 degrees for points above the surface.
     """
     x, y, z = (float(value) for value in fixed)
     p = math.hypot(x, y)
@@ -131,7 +144,7 @@ def geodetic(fixed: FloatArray) -> tuple[float, float, float]:
 
 
 def great_circle_km(a: GroundStation, b: GroundStation) -> float:
-    """Length of the great circle between two stations on the mean sphere (haversine)."""
+    """Return the great-circle distance between two stations, by the haversine formula."""
     lat_a = math.radians(a.latitude_deg)
     lat_b = math.radians(b.latitude_deg)
     half_lat = (lat_b - lat_a) / 2

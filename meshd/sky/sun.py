@@ -1,4 +1,4 @@
-"""Where the Sun is, as a direction in the sky's inertial frame."""
+"""Computes the direction of the Sun in the inertial frame (TEME) used for satellite positions."""
 
 from __future__ import annotations
 
@@ -8,11 +8,12 @@ from meshd.sky.timescale import J2000_JD, FloatArray, IntArray, julian_dates
 
 
 def sun_direction(instants: IntArray) -> FloatArray:
-    """Unit vectors from the Earth to the Sun at instants (K,), in TEME: (K, 3).
+    """Return unit vectors from the Earth to the Sun at K instants, in TEME, shape (K, 3).
 
-    Within 0.01 degrees from 1990 to 2050. Meeus, Astronomical Algorithms (2nd edition), chapter
-    25, low accuracy: geometric longitude, less the constant of aberration. Nutation is left out,
-    as TEME counts from the mean equinox; UTC stands for TT, which is 0.00001 degrees.
+    The error is below 0.01 degrees from 1990 to 2050. This is the low-accuracy method of Meeus,
+    Astronomical Algorithms (2nd edition), chapter 25: the geometric longitude minus the constant of
+    aberration. Nutation is omitted, because TEME is measured from the mean equinox. UTC is used in
+    place of TT, which adds a negligible error.
     """
     whole, fraction = julian_dates(np.asarray(instants, dtype=np.int64))
     t = ((whole - J2000_JD) + fraction) / 36_525

@@ -1,4 +1,4 @@
-"""Tabulated ephemerides, as operators publish them, and the states interpolated between."""
+"""Interpolates satellite states from tabulated ephemerides, such as operators publish."""
 
 from __future__ import annotations
 
@@ -23,40 +23,46 @@ from meshd.sky.timescale import FloatArray, IntArray, format_time
 from protocols.errors import InputError
 from protocols.types import SECOND, Instant
 
-# Kernels are imported where they are called: numba takes 0.3 s, and most skies have no tables.
+# Kernels are imported lazily: importing numba takes 0.3 s, and most constellations have no tables.
 if TYPE_CHECKING:
     from meshd.kernels.interpolation import InterpolationNodes
 
 Method: TypeAlias = Literal["hermite", "lagrange"]
 
 STATES_MAX = 30_000_000
-"""States of one sky: 1.7 GB. All of Starlink's three days at 60 s are 48 million."""
+"""Maximum number of tabulated states in one constellation, which take 1.7 GB.
+
+For comparison, three days of all Starlink satellites at 60 s steps are 48 million states.
+"""
 
 OUTSIDE_TABLE = 100
-"""Failure code: beyond SGP4's own."""
+"""The `PropagationFailure` code for a time outside an ephemeris; SGP4's codes are lower."""
 
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """States (n, 6) of one satellite in TEME (km, km/s) at rising instants (n,) of UTC.
-
-    It holds from `begin` to `finish`, both included. `digest` is sha256 (hex) over the numbers
-    as they were written, before any turning, which could differ between processors by a last bit.
-    """
+    """A continuous piece of one satellite's ephemeris, valid from `begin` to `finish` inclusive."""
 
     name: str
     instants: IntArray
+    """The UTC time of each state, strictly increasing, shape (n,)."""
     states: FloatArray
+    """Positions (km) and velocities (km/s) in TEME, shape (n, 6)."""
     begin: Instant
     finish: Instant
     method: Method
     degree: int
+    """The degree of the interpolating polynomial."""
     digest: str
+    """A SHA-256 hash (hex) of the numbers as written in the file.
+
+    It is computed before frame conversion, whose last bit could differ between CPUs.
+    """
 
 
 @dataclass(frozen=True, slots=True)
 class Tabulated:
-    """The segments of a file in its order, and those refused."""
+    """A parsed ephemeris file: its segments in file order, and the rejected entries."""
 
     segments: tuple[Segment, ...]
     refused: tuple[RejectedEntry, ...] = ()
@@ -64,22 +70,25 @@ class Tabulated:
 
 @dataclass(frozen=True, slots=True)
 class Tables:
-    """Satellites that are where their tables say; outside them they have no state.
-
-    `digest` is sha256 (hex) over all segments.
+    """A propagator that interpolates ephemeris tables. Outside its tables a satellite has
+    no state.
     """
 
     names: tuple[str, ...]
     digest: str
+    """A SHA-256 hash (hex) of all segments."""
     motions: tuple[Motion, ...] = field(repr=False, compare=False)
     nodes: InterpolationNodes = field(repr=False, compare=False)
 
     @classmethod
     def of(cls, segments: Iterable[Segment]) -> Tables:
-        """The segments by satellite, those of one name together, in order of first appearance.
+        """Create a propagator from segments, with satellites in order of first appearance.
 
-        Where two of a satellite overlap, the one that begins later counts: it may include a
-        manoeuvre. Raises InputError "ephemeris-too-large".
+        Segments with the same name belong to one satellite. Where two overlap, the one that begins
+        later is used, because it may include a manoeuvre.
+
+        Raises:
+            InputError: "ephemeris-too-large" if there are more than `STATES_MAX` states.
         """
         by_name: dict[str, list[Segment]] = {}
         for segment in segments:
@@ -103,11 +112,11 @@ class Tables:
         return len(self.names)
 
     def mean_motions_rad_s(self) -> FloatArray:
-        """Mean anomaly's rate, as in element sets, over each satellite's longest segment."""
+        """Return each satellite's mean motion, measured over its longest segment."""
         return np.array([motion.anomaly for motion in self.motions])
 
     def epochs(self) -> IntArray | None:
-        """When each ephemeris begins: it was made from the observations until then."""
+        """Return the start of each ephemeris, which is based on observations up to that time."""
         return np.asarray(self.nodes.begin[self.nodes.of[:-1]], dtype=np.int64)
 
     def states(self, instants: IntArray) -> States:
@@ -140,7 +149,7 @@ class Tables:
         )
 
     def span(self, site: int) -> str:
-        """When a satellite has states, in words."""
+        """Describe, for a message, the time spans that a satellite's ephemeris covers."""
         segments = range(int(self.nodes.of[site]), int(self.nodes.of[site + 1]))
         ends = [(int(self.nodes.begin[s]), int(self.nodes.finish[s])) for s in segments]
         spans = [f"from {format_time(begin)} to {format_time(end)}" for begin, end in ends[:2]]
@@ -151,6 +160,11 @@ class Tables:
 def _nodes(
     ordered: Sequence[Segment], sizes: Sequence[int], groups: Sequence[int]
 ) -> InterpolationNodes:
+    """Pack segments into the flat arrays that the interpolation kernels read.
+
+    `sizes` is the number of states in each segment, and `groups` the number of segments of each
+    satellite.
+    """
     from meshd.kernels.interpolation import InterpolationNodes
 
     return InterpolationNodes(
@@ -166,7 +180,7 @@ def _nodes(
 
 
 class Motion(NamedTuple):
-    """How fast a satellite goes round and its orbit turns, in rad/s."""
+    """Average rates of the mean anomaly, argument of latitude and ascending node, in rad/s."""
 
     anomaly: float
     latitude: float
@@ -174,10 +188,11 @@ class Motion(NamedTuple):
 
 
 def motion_of(segment: Segment) -> Motion:
-    """A segment's motion, as in element sets, from its first state to its last.
+    """Estimate a segment's mean orbital rates, comparable to those of an element set.
 
-    The angle swept from end to end, less what is swept unevenly on an ellipse, and J2's turning
-    of the orbit. Of a day it is good to 1e-5; osculating elements swing by 2e-3.
+    The estimate is the angle swept from the first state to the last, corrected for the uneven speed
+    on an ellipse and for the precession caused by J2. Over a day its relative error is 1e-5,
+    whereas osculating elements vary by 2e-3.
     """
     from meshd.kernels.interpolation import accumulate_angles
 
@@ -190,7 +205,7 @@ def motion_of(segment: Segment) -> Motion:
     drift = j2_rates_rad_s(altitude_km, math.degrees(math.acos(cosine)))
     seconds = np.diff(segment.instants) / SECOND
     if seconds.max() * drift.anomaly > 2.0 or seconds.sum() * drift.anomaly < 6.0:
-        # Too few states to follow the satellite round.
+        # The states are too sparse or too few to measure a revolution, so use the J2 model.
         return Motion(drift.anomaly, drift.latitude, drift.node)
     angles = np.empty(segment.instants.size)
     accumulate_angles(np.ascontiguousarray(segment.states), angles)
@@ -200,7 +215,7 @@ def motion_of(segment: Segment) -> Motion:
 
 
 def _centre(states: FloatArray) -> FloatArray:
-    """The equation of the centre, true less mean anomaly, of each state (n, 6)."""
+    """Return the equation of the centre (true minus mean anomaly) for states of shape (n, 6)."""
     r = states[:, :3]
     v = states[:, 3:]
     radius = np.linalg.norm(r, axis=1)
@@ -208,7 +223,7 @@ def _centre(states: FloatArray) -> FloatArray:
     square = np.sum(v * v, axis=1)
     momentum = np.linalg.norm(np.cross(r, v), axis=1)
     axis = 1 / (2 / radius - square / MU_KM3_S2)
-    # e cos E and e sin E, then Kepler; E less true anomaly by its half-angle's tangent.
+    # x is e cos E and y is e sin E. By Kepler's equation, y is also E minus the mean anomaly.
     x = 1 - radius / axis
     y = radial / np.sqrt(MU_KM3_S2 * np.abs(axis))
     e = np.hypot(x, y)
@@ -219,7 +234,10 @@ def _centre(states: FloatArray) -> FloatArray:
 
 
 def _window(segment: Segment) -> int:
-    """How many nodes a polynomial of the segment's degree needs, as far as there are so many."""
+    """Return the number of states to interpolate through for the segment's polynomial degree.
+
+    The result is capped by the length of the segment and by `WINDOW_MAX`.
+    """
     from meshd.kernels.interpolation import WINDOW_MAX
 
     needed = segment.degree + 1
@@ -229,18 +247,24 @@ def _window(segment: Segment) -> int:
 
 
 def check_size(states: int) -> None:
-    """Raises InputError "ephemeris-too-large" for more states than a sky may hold."""
+    """Raise InputError "ephemeris-too-large" if `states` exceeds `STATES_MAX`."""
     if states > STATES_MAX:
         raise InputError(
             "ephemeris-too-large",
-            f"{states} states or more are too many to hold, at most {STATES_MAX}: give fewer files",
+            f"the files have {states} states or more; the limit is {STATES_MAX}: give fewer files",
         )
 
 
 def check_table(instants: IntArray, states: FloatArray) -> None:
-    """Raises InputError "bad-table" unless instants rise and states are numbers off the ground."""
+    """Check that an ephemeris table can be interpolated and describes an Earth orbit.
+
+    Raises:
+        InputError: "bad-table" for fewer than two states, times that do not increase, or values
+            that are too large; "bad-number" for a value that is not finite; "underground" for a
+            position inside the Earth.
+    """
     if instants.size < 2:
-        raise InputError("bad-table", "fewer than two states: nothing lies between")
+        raise InputError("bad-table", "fewer than two states: interpolation needs at least two")
     if (np.diff(instants) <= 0).any():
         at = int(np.argmax(np.diff(instants) <= 0)) + 1
         raise InputError("bad-table", f"state {at + 1} is not later than the one before it")
@@ -249,5 +273,5 @@ def check_table(instants: IntArray, states: FloatArray) -> None:
     if (np.linalg.norm(states[:, :3], axis=1) < 6_000).any():
         raise InputError("underground", "a state is inside the Earth; positions are in km")
     if np.abs(states[:, :3]).max() > 2e6 or np.abs(states[:, 3:]).max() > 100:
-        message = "a state is of no orbit around the Earth; positions are in km, velocities in km/s"
+        message = "a state is too large for an Earth orbit; positions are in km, velocities in km/s"
         raise InputError("bad-table", message)

@@ -1,7 +1,7 @@
-"""Instants, Julian dates, the text people write for them, and the turn of the Earth.
+"""Parses and formats times, and converts instants to Julian dates and sidereal time.
 
-UT1 is taken equal to UTC: they differ by less than 0.9 s, which moves a station on the equator
-by at most 0.42 km. Leap seconds are not counted, as in POSIX and in element sets.
+UT1 is taken to equal UTC. They differ by less than 0.9 s, which moves a station on the equator by
+at most 0.42 km. Leap seconds are not counted, as in POSIX time and in element sets.
 """
 
 from __future__ import annotations
@@ -22,48 +22,62 @@ FloatArray: TypeAlias = NDArray[np.float64]
 IntArray: TypeAlias = NDArray[np.int64]
 
 DAY = 24 * HOUR
+"""The length of a day of 86,400 seconds, in nanoseconds."""
+
 UNIX_EPOCH_JD = 2_440_587.5
+"""The Julian date of the Unix epoch, 1970-01-01T00:00:00Z."""
+
 J2000_JD = 2_451_545.0
+"""The Julian date of the J2000 epoch, noon on 1 January 2000."""
 
 EARTH_ROTATION_RAD_S = 1.002737909350795 * 2 * math.pi / 86_400
-"""Rate of GMST near J2000 (IAU 1982)."""
+"""The Earth's rotation rate: the rate of Greenwich mean sidereal time near J2000 (IAU 1982)."""
 
 _UNIX_ORDINAL = date(1970, 1, 1).toordinal()
+"""The `date.toordinal` day number of 1 January 1970."""
+
 _UNITS = {"ms": MILLISECOND, "s": SECOND, "m": MINUTE, "h": HOUR, "d": DAY}
+"""Nanoseconds in each unit that a duration may be written in."""
+
 _TIME = re.compile(
     r"(?P<year>\d{4})[-/](?:(?P<month>\d\d)[-/](?P<day>\d\d)|(?P<ordinal>\d{3}))"
     r"(?:[T -](?P<hour>\d\d):(?P<minute>\d\d)(?::(?P<second>\d\d)(?:[.,](?P<part>\d{0,18}))?)?)?"
     r" ?(?P<zone>Z|UTC|(?P<sign>[+-])(?P<hours>[01]\d):?(?P<minutes>[0-5]\d)?)?",
     re.ASCII | re.IGNORECASE,
 )
+"""Pattern of a calendar or day-of-year date, with an optional time of day and time zone."""
+
 _DURATION = re.compile(r"(?:\d+(?:\.\d+)?(?:ms|s|m|h|d))+", re.ASCII)
+"""Pattern of a complete duration, such as `1h30m`."""
+
 _DURATION_PART = re.compile(r"(\d+)(?:\.(\d+))?(ms|s|m|h|d)", re.ASCII)
+"""Pattern of one term of a duration; it captures the integer part, decimals and unit."""
 
 
 def julian_date(at: Instant) -> tuple[float, float]:
-    """An instant as (Julian date of its UTC midnight, fraction of that day in [0, 1))."""
+    """Return the Julian date of the UTC midnight that starts the day, and the day's fraction."""
     days, rest = divmod(at, DAY)
     return UNIX_EPOCH_JD + days, rest / DAY
 
 
 def from_julian_date(jd: float, fraction: float = 0.0) -> Instant:
-    """The instant of a Julian date given in two parts; their split keeps nanoseconds exact."""
+    """Return the instant of the Julian date `jd + fraction`; two parts preserve nanoseconds."""
     days = math.floor(jd - UNIX_EPOCH_JD)
     rest = (jd - UNIX_EPOCH_JD - days) + fraction
     return days * DAY + round(rest * DAY)
 
 
 def julian_dates(instants: IntArray) -> tuple[FloatArray, FloatArray]:
-    """`julian_date` of an array of instants: two float arrays of its shape."""
+    """Apply `julian_date` to an array of instants, returning two arrays of the same shape."""
     days, rest = np.divmod(instants, DAY)
     return UNIX_EPOCH_JD + days, rest / DAY
 
 
 def gmst_rad(instants: IntArray) -> FloatArray:
-    """Greenwich mean sidereal time in radians, [0, 2 pi), for an array of instants.
+    """Return Greenwich mean sidereal time at each instant, in radians in [0, 2 pi).
 
-    IAU 1982 model as in Vallado and SGP4. Whole days are taken off the fast term first, so
-    rounding stays below 1e-12 rad.
+    This is the IAU 1982 model, as in Vallado and SGP4. Whole days are removed from the fast term
+    first, which keeps the rounding error below 1e-12 rad.
     """
     whole, fraction = julian_dates(np.asarray(instants, dtype=np.int64))
     since = whole - J2000_JD
@@ -74,19 +88,24 @@ def gmst_rad(instants: IntArray) -> FloatArray:
 
 
 def gmst(at: Instant) -> float:
-    """Greenwich mean sidereal time in radians at one instant (IAU 1982)."""
+    """Return Greenwich mean sidereal time at one instant, in radians (IAU 1982)."""
     return float(gmst_rad(np.array([at], dtype=np.int64))[0])
 
 
 def calendar_instant(year: int, month: int, day: int, nanoseconds: int = 0) -> Instant:
-    """The instant `nanoseconds` after a calendar day begins, UTC; ValueError for no such day."""
+    """Return the instant `nanoseconds` after the start of a UTC calendar day.
+
+    Raises:
+        ValueError: If the date does not exist.
+    """
     return (date(year, month, day).toordinal() - _UNIX_ORDINAL) * DAY + nanoseconds
 
 
 def parse_duration(text: str) -> Duration:
-    """Nanoseconds of a length of time such as `90s`, `20m`, `1.5h`, `1h30m`, `1d` or `250ms`.
+    """Parse a duration such as `90s`, `20m`, `1.5h`, `1h30m`, `1d` or `250ms` into nanoseconds.
 
-    Raises InputError "bad-duration".
+    Raises:
+        InputError: "bad-duration" if the text has another form.
     """
     word = text.strip().lower()
     if not _DURATION.fullmatch(word):
@@ -103,15 +122,19 @@ def parse_duration(text: str) -> Duration:
 
 
 def parse_time(text: str, base: Instant | None = None) -> Instant:
-    """The instant of ISO 8601 with a zone (`2026-06-28T12:00:00.5Z`), or of `+20m` after `base`.
+    """Parse an ISO 8601 time (`2026-06-28T12:00:00.5Z`), or an offset from `base` (`+20m`).
 
-    A date alone is its midnight. Digits past the nanosecond are refused, not rounded. Raises
-    InputError "bad-time"; what "now" is, only the edge knows, so it is not read here.
+    A time of day needs a zone, and a date alone means its midnight. The word "now" is not accepted,
+    because this module does not read the clock.
+
+    Raises:
+        InputError: "bad-time" if the text is invalid, is more precise than a nanosecond, or is an
+            offset while `base` is None; "bad-duration" for a malformed offset.
     """
     word = text.strip()
     if word.startswith(("+", "-")):
         if base is None:
-            raise InputError("bad-time", f"{text!r} is relative, and there is nothing to add it to")
+            raise InputError("bad-time", f"{text!r} is relative; an absolute time is needed here")
         length = parse_duration(word[1:])
         return base + length if word[0] == "+" else base - length
     match = _TIME.fullmatch(word)
@@ -125,11 +148,14 @@ def parse_time(text: str, base: Instant | None = None) -> Instant:
 
 
 def parse_ccsds_time(text: str) -> Instant:
-    """The instant of a time in a file: CCSDS 301.0 (`2026-06-28T12:00:00.5`, `2026-179T...`), or as
-    Python and ION write it.
+    """Parse a timestamp from a data file, such as `2026-06-28T12:00:00.5` or `2026-179T12:00:00`.
 
-    Files have the time system elsewhere, so without a zone it is UTC. Digits past the nanosecond
-    are rounded. Raises InputError "bad-time".
+    The CCSDS 301.0 forms are accepted, and those that Python and ION write. A time without a zone
+    is read as UTC, because files state their time system separately. Digits beyond the nanosecond
+    are rounded.
+
+    Raises:
+        InputError: "bad-time" if the text is invalid or lacks seconds.
     """
     match = _TIME.fullmatch(text.strip())
     if match is None or not match["second"]:
@@ -139,7 +165,7 @@ def parse_ccsds_time(text: str) -> Instant:
 
 
 def _instant_of(match: re.Match[str]) -> Instant:
-    """Second 60 is the first of the next minute, as in POSIX."""
+    """Convert a match of `_TIME` to an instant. As in POSIX, second 60 starts the next minute."""
     year, month, day, ordinal = (int(word or 1) for word in match.groups()[:4])
     hour, minute, second = (int(word or 0) for word in match.groups()[4:7])
     try:
@@ -157,18 +183,18 @@ def _instant_of(match: re.Match[str]) -> Instant:
         + (2 * int(part) * SECOND + one) // (2 * one)
     )
     ahead = int(match["hours"] or 0) * HOUR + int(match["minutes"] or 0) * MINUTE
-    return _countable(midnight + clock + (ahead if match["sign"] == "-" else -ahead), match[0])
+    return _check_range(midnight + clock + (ahead if match["sign"] == "-" else -ahead), match[0])
 
 
-def _countable(at: Instant, text: str) -> Instant:
-    """The same instant, if 64 bits can count its nanoseconds."""
+def _check_range(at: Instant, text: str) -> Instant:
+    """Return `at` if it fits in 64 bits, and otherwise raise InputError "bad-time"."""
     if not -(2**63) < at < 2**63:
-        raise InputError("bad-time", f"no time of ours: {text!r}; years are 1678 to 2261")
+        raise InputError("bad-time", f"time out of range: {text!r}; years are 1678 to 2261")
     return at
 
 
 def format_time(at: Instant) -> str:
-    """ISO 8601 in UTC to the millisecond (cut, not rounded): `2026-06-28T12:00:00.000Z`."""
+    """Format an instant as ISO 8601 UTC, truncated to milliseconds: `2026-06-28T12:00:00.000Z`."""
     seconds, rest = divmod(at, SECOND)
     moment = datetime(1970, 1, 1, tzinfo=UTC) + timedelta(seconds=seconds)
     return f"{moment:%Y-%m-%dT%H:%M:%S}.{rest // MILLISECOND:03d}Z"

@@ -1,12 +1,17 @@
-"""Runs shards in worker processes. Read `pool.py` first, then `pipe.py` and `child/main.py`.
+"""Runs shards and served models in worker processes, separate from the daemon.
 
-| file         | what it decides                                             |
-|--------------|-------------------------------------------------------------|
-| `pool.py`    | which worker runs which shard, and when a run is killed     |
-| `process.py` | starting, watching and killing one worker process           |
-| `pipe.py`    | the messages between the two ends                           |
-| `scratch.py` | temporary folders that a killed process cannot leave behind |
-| `child/`     | what runs inside a worker: models, modules and commands     |
+Read `pool.py` first, then `pipe.py` and `child/main.py`.
 
-Worker processes import this package, so this file imports nothing.
+| file              | purpose                                                       |
+|-------------------|---------------------------------------------------------------|
+| `pool.py`         | assigns shards to workers and kills runs that exceed a limit  |
+| `process.py`      | starts, monitors and kills one worker process                 |
+| `pipe.py`         | defines the messages between the pool and a worker            |
+| `model_worker.py` | starts and calls the long-lived worker of a served model      |
+| `model_calls.py`  | defines the messages between the daemon and a model worker    |
+| `accelerators.py` | detects the GPUs and other accelerators that models can use   |
+| `scratch.py`      | creates temporary folders that are cleaned up after a crash   |
+| `child/`          | runs inside a worker: ONNX models, WebAssembly and commands   |
+
+Worker processes import this package and must start quickly, so this file imports nothing.
 """

@@ -1,4 +1,4 @@
-"""The accelerators of this machine: execution providers of onnxruntime that start here."""
+"""Detects this machine's accelerators: the onnxruntime execution providers that work here."""
 
 from __future__ import annotations
 
@@ -10,18 +10,24 @@ from importlib.util import find_spec
 from pathlib import Path
 
 PROBE_S = 120.0
+"""Timeout of the subprocess that probes for accelerators."""
 
 _DRIVER_VARIABLES = ("LD_LIBRARY_PATH", "CUDA_VISIBLE_DEVICES", "HIP_VISIBLE_DEVICES")
+"""Environment variables that workers inherit so that they can find GPUs and their libraries."""
 
 
 def driver_environment() -> dict[str, str]:
-    """The variables by which a worker finds its devices and their libraries."""
+    """Return the daemon's environment variables that select GPUs and locate their libraries."""
     return {name: os.environ[name] for name in _DRIVER_VARIABLES if name in os.environ}
 
 
 @cache
 def detect_accelerators() -> tuple[str, ...]:
-    """Asked of another process: a daemon loads neither onnxruntime nor drivers."""
+    """Return the short names, such as "cuda", of the accelerators that work here, best first.
+
+    The probe runs in a subprocess, so that the daemon loads neither onnxruntime nor drivers. The
+    result is empty if the probe crashes or times out.
+    """
     if _is_cpu_build():
         return ()
     program = "from meshd.workers.child.onnx import *; print('\\n=', *working_accelerators())"
@@ -29,13 +35,13 @@ def detect_accelerators() -> tuple[str, ...]:
         answer = subprocess.run(
             [sys.executable, "-P", "-c", program], capture_output=True, timeout=PROBE_S, check=True
         )
-    except (OSError, subprocess.SubprocessError):  # a driver that crashes or hangs offers nothing
+    except (OSError, subprocess.SubprocessError):  # a crashed or hung driver is unusable
         return ()
     return tuple(answer.stdout.rpartition(b"\n=")[2].decode().split())
 
 
 def _is_cpu_build() -> bool:
-    """Whether this is the plain package for Linux: the usual case then costs no process."""
+    """Return whether onnxruntime is the CPU-only Linux build, which needs no probe."""
     spec = find_spec("onnxruntime")
     if sys.platform != "linux" or spec is None or spec.origin is None:
         return False

@@ -1,6 +1,7 @@
-"""Calls from a daemon to a resident worker, which keeps one model loaded; each has one `Reply`.
+"""Messages between a daemon and a model worker, the process that keeps a served model loaded.
 
-They travel as delimited msgpack over a socket that is the worker's stdin.
+Each call gets exactly one `Reply`. Messages are length-prefixed msgpack, sent over a socket that is
+the worker's stdin.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import msgspec
 from protocols.serve import MESSAGE_BYTES_MAX, Sampling
 
 CALL_BYTES_MAX = 4 * MESSAGE_BYTES_MAX
+"""Maximum encoded size of one call to a model worker, or of one reply."""
 
 
 class _Call(msgspec.Struct, frozen=True, array_like=True, tag=True):
@@ -19,45 +21,67 @@ class _Call(msgspec.Struct, frozen=True, array_like=True, tag=True):
 
 
 class OpenModel(_Call, frozen=True):
-    """The first call."""
+    """A call that loads the model. It must be the first call to a model worker."""
 
     kind: Literal["onnx", "chat", "vocabulary"]
+    """The kind of file to load: a whole ONNX model, a stage of a chat model, or a tokenizer."""
     path: str
     memory_bytes: int
+    """The memory that the worker may allocate for the model."""
     context: int = 0
+    """The context length of a chat model, in tokens."""
     accelerators: tuple[str, ...] = ()
+    """The accelerators that the daemon offers. Only the kind "onnx" uses them."""
 
 
 class RunFrames(_Call, frozen=True):
+    """A call that runs an ONNX model on each frame (one request's tensors, from `pack_tensors`)."""
+
     frames: list[bytes]
 
 
 class RunStep(_Call, frozen=True):
-    """The reply has the rows of the cache from `copy_from` on, or the first of them."""
+    """A call that runs one stage of a chat model on the next tokens of a session."""
 
     session: int
     position: int
+    """The index of the step's first token within the session."""
     tokens: int
+    """The number of tokens in this step."""
     data: bytes
+    """Token ids (int64) for the first stage, or hidden states (float32) for a later one."""
     sampling: Sampling | None
+    """The parameters with which the last stage samples the next token; None samples none."""
     copy_from: int | None
+    """The first token whose KV cache row the reply should carry, for a standby; None for none.
+
+    The reply is limited in size, so it may hold only the first of the requested rows.
+    """
 
 
 class WriteRows(_Call, frozen=True):
+    """A call that writes rows copied from another replica into a session's KV cache."""
+
     session: int
     position: int
     rows: bytes
 
 
 class FreeCache(_Call, frozen=True):
+    """A call that frees the KV cache of a session."""
+
     session: int
 
 
 class EncodeChat(_Call, frozen=True):
+    """A call that applies the chat template to messages and tokenizes the result."""
+
     messages: list[dict[str, str]]
 
 
 class DecodeTokens(_Call, frozen=True):
+    """A call that converts token ids to text."""
+
     tokens: list[int]
 
 
@@ -67,28 +91,37 @@ Call: TypeAlias = (
 
 
 class Reply(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Each call fills the fields that concern it."""
+    """A model worker's reply to one call. Fields that do not apply keep their defaults."""
 
     code: str = ""
+    """The error code, or "" if the call succeeded."""
     message: str = ""
     compute_ns: int = 0
     data: bytes = b""
+    """A frame's packed output tensors, or a stage's hidden states."""
     frames: tuple[Reply, ...] = ()
+    """One reply for each frame of a `RunFrames` call."""
     batches: bool | None = None
+    """Whether the worker runs frames in batches, or None if it has not yet measured that."""
     tokens: tuple[int, ...] = ()
+    """The sampled token, the encoded prompt, or a newly loaded vocabulary's stop tokens."""
     text: str = ""
     texts: tuple[str, ...] = ()
+    """The stop strings of a newly loaded vocabulary."""
     rows: bytes = b""
+    """KV cache rows for a standby replica, one per token."""
     row_count: int = 0
+    """The number of KV cache rows returned by `RunStep` or written by `WriteRows`."""
 
 
 class Vocabulary(msgspec.Struct, frozen=True):
-    """The blob by which text becomes tokens."""
+    """A chat model's tokenizer, chat template and stop conditions, stored as one blob."""
 
     tokenizer: str
-    """The text of `tokenizer.json`."""
+    """The contents of the model's `tokenizer.json`."""
     template: str
-    """Jinja, as the model hub has it."""
+    """The Jinja chat template, as published on the model hub."""
     variables: dict[str, str]
+    """Values that the chat template can refer to, besides the messages."""
     stop_tokens: tuple[int, ...]
     stop_texts: tuple[str, ...] = ()

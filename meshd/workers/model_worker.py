@@ -1,4 +1,4 @@
-"""A resident worker as its daemon sees it: a process that keeps one model loaded."""
+"""The daemon's side of a model worker, a long-lived process that keeps one model loaded."""
 
 from __future__ import annotations
 
@@ -21,44 +21,57 @@ from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MeshError
 
 CALL_S = 300.0
-"""A worker that takes longer for one call is ended."""
+"""Default timeout of one call to a model worker, after which the worker counts as crashed."""
 
 _COMMAND = (sys.executable, "-P", "-m", "meshd.workers.child.model_main")
+"""The command line that starts a model worker."""
+
 _BUFFER_BYTES = 1 << 20
+"""Size of the send buffer at each end of the socket to a model worker."""
 
 _replies = msgspec.msgpack.Decoder(Reply)
 
 
 class ModelWorker:
-    """Takes one call at a time."""
+    """A connection to a running model worker. Concurrent calls are served one at a time."""
 
     def __init__(self, channel: trio.socket.SocketType, folder: Path) -> None:
         self.folder = folder
         self._channel = channel
         self._reader = DelimitedReader(CALL_BYTES_MAX)
-        self._turn = trio.Lock()
+        self._lock = trio.Lock()
         self._unsent = bytearray()
         self._unread = 0
-        """Replies to calls that were cancelled, and to the present one."""
+        """The number of outstanding replies, including those to cancelled calls."""
 
     async def call(self, call: Call, within_s: float = CALL_S) -> Reply:
-        """Its reply, which may be a refusal. Raises MeshError "crashed": it is of no more use."""
-        async with self._turn:
+        """Send a call and return the reply, which may carry an error code.
+
+        Raises:
+            MeshError: "crashed" if the worker has exited or does not reply within `within_s`
+                seconds. The worker must not be used after that.
+        """
+        async with self._lock:
             with trio.move_on_after(within_s):
                 try:
                     return await self._exchange(delimited(msgspec.msgpack.encode(call)))
                 except (OSError, trio.ClosedResourceError):
-                    raise self._death() from None
+                    raise self._crash_error() from None
         raise MeshError("crashed", f"the model's worker did not answer within {within_s:g} s")
 
     async def ask(self, call: Call) -> Reply:
-        """The same; a refusal is raised too."""
+        """Send a call and return its successful reply.
+
+        Raises:
+            MeshError: With the reply's error code, or "crashed" as in `call`.
+        """
         reply = await self.call(call)
         if reply.code:
             raise MeshError(reply.code, reply.message)
         return reply
 
     async def _exchange(self, call: bytes) -> Reply:
+        """Send an encoded call and return its reply, discarding replies to cancelled calls."""
         self._unsent += call
         self._unread += 1
         while self._unsent:
@@ -68,21 +81,30 @@ class ModelWorker:
                 self._unread -= 1
                 if not self._unread:
                     return _replies.decode(reply)
-        raise self._death()
+        raise self._crash_error()
 
-    def _death(self) -> MeshError:
+    def _crash_error(self) -> MeshError:
+        """Return the error for a worker that has exited, quoting the last line of its stderr."""
         lines: list[str] = []
         with suppress(OSError):
-            said = (self.folder / "stderr").read_bytes()
-            lines = said[-500:].decode(errors="replace").splitlines()
+            stderr = (self.folder / "stderr").read_bytes()
+            lines = stderr[-500:].decode(errors="replace").splitlines()
         return MeshError("crashed", ": ".join(["the model's worker has ended", *lines[-1:]]))
 
 
 @asynccontextmanager
 async def open_model_worker(parent: Path, files: Mapping[str, Path]) -> AsyncIterator[ModelWorker]:
-    """A worker in a new folder with these files alone, since a model can read what is beside it.
+    """Start a model worker, and on exit kill it and remove its folder.
 
-    Raises MeshError "crashed".
+    The worker runs in a new folder that holds only `files`, because a model can read the files next
+    to it.
+
+    Args:
+        parent: The folder in which to create the worker's folder.
+        files: The source path of each file, keyed by its name in the worker's folder.
+
+    Raises:
+        MeshError: "crashed" if the worker cannot be started.
     """
     folder = None
     process = None
@@ -92,7 +114,7 @@ async def open_model_worker(parent: Path, files: Mapping[str, Path]) -> AsyncIte
         try:
             await trio.Path(parent).mkdir(mode=0o700, exist_ok=True)
             folder = Path(tempfile.mkdtemp(dir=parent))
-            await trio.to_thread.run_sync(_bring, files, folder)
+            await trio.to_thread.run_sync(_link_files, files, folder)
             ours, theirs = socket.socketpair()
             for end in (ours, theirs):
                 end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_BYTES)
@@ -126,7 +148,7 @@ async def _start(channel: socket.socket, folder: Path) -> trio.Process:
         )
 
 
-def _bring(files: Mapping[str, Path], folder: Path) -> None:
+def _link_files(files: Mapping[str, Path], folder: Path) -> None:
     for name, source in files.items():
         try:
             os.link(source, folder / name)

@@ -1,10 +1,10 @@
-"""Messages between the pool and a worker process, over the worker's stdin and stdout.
+"""Messages between the pool and a worker process, sent over the worker's stdin and stdout.
 
-The pool writes one `Assignment` at a time to stdin, and the worker answers each with one
-`ShardFinished` on stdout: both as msgpack behind a length of four bytes, most significant first.
-The first answer has the code `READY`: the libraries are loaded.
+The pool writes one `Assignment` at a time to stdin, and the worker replies to each with one
+`ShardFinished` on stdout. Both are msgpack with a four-byte big-endian length prefix. The worker's
+first message has the code `READY` and means that its libraries are loaded.
 
-A worker imports this file, so it loads neither trio nor libp2p.
+Workers import this module, so it must not import trio or libp2p.
 """
 
 from __future__ import annotations
@@ -20,23 +20,27 @@ from protocols.errors import MeshError
 from protocols.types import Cid
 
 READY = "ready"
+"""The code of a worker's first message, which reports that the worker has finished starting."""
+
 ANSWER_BYTES_MAX = 64 * 1024
+"""Maximum encoded size of a worker's reply. A longer reply is treated as a crash."""
 
 _LENGTH = struct.Struct(">I")
+"""The length prefix of a message on the pipe: four bytes, big-endian."""
 
 
 class Assignment(NamedTuple):
-    """A shard to run, with the paths that it reads and writes."""
+    """The pool's request that a worker run a shard, with the paths to read and write."""
 
     shard: RunShard
     files: dict[Cid, str]
-    """Where each of its blobs is."""
+    """The path of each blob that the shard needs, keyed by CID."""
     output: str
-    """Where to write its output."""
+    """The path to which the worker writes the shard's output."""
     accelerators: tuple[str, ...] = ()
-    """Those that its daemon offers."""
+    """The names of the accelerators that the shard's daemon offers."""
     inline: bool = False
-    """Whether a small output comes back in the answer instead."""
+    """Whether a small output is returned in the reply instead of being left at `output`."""
 
 
 _assignments = msgspec.msgpack.Decoder(Assignment)
@@ -44,28 +48,34 @@ _answers = msgspec.msgpack.Decoder(ShardFinished)
 
 
 def encode_message(message: Assignment | ShardFinished) -> bytes:
+    """Encode a message as msgpack with its length prefix."""
     data = msgspec.msgpack.encode(message)
     return _LENGTH.pack(len(data)) + data
 
 
 def read_assignments(stdin: BinaryIO) -> Iterator[Assignment]:
-    """Every assignment until the pool closes the pipe. Raises msgspec.DecodeError."""
+    """Yield assignments from `stdin` until the pool closes the pipe.
+
+    Raises:
+        msgspec.DecodeError: If a message is malformed.
+    """
     while len(head := stdin.read(_LENGTH.size)) == _LENGTH.size:
         (length,) = _LENGTH.unpack(head)
         yield _assignments.decode(stdin.read(length))
 
 
 def take_answer(received: bytearray) -> ShardFinished | None:
-    """Remove the first answer from the bytes received; None while it is not complete.
+    """Remove the first reply from `received` and return it, or return None if it is incomplete.
 
-    Raises MeshError "crashed" for bytes that are no answer.
+    Raises:
+        MeshError: "crashed" if the reply is too long or malformed.
     """
     if len(received) < _LENGTH.size:
         return None
     (length,) = _LENGTH.unpack_from(received)
     end = _LENGTH.size + length
     if length > ANSWER_BYTES_MAX:
-        raise MeshError("crashed", f"a worker's answer of {length} bytes is too long")
+        raise MeshError("crashed", f"a worker's reply of {length} bytes is too long")
     if len(received) < end:
         return None
     data = bytes(received[_LENGTH.size : end])
@@ -73,4 +83,4 @@ def take_answer(received: bytearray) -> ShardFinished | None:
     try:
         return _answers.decode(data)
     except msgspec.DecodeError as error:
-        raise MeshError("crashed", f"a worker's answer cannot be read: {error}") from None
+        raise MeshError("crashed", f"a worker's reply cannot be read: {error}") from None

@@ -1,16 +1,17 @@
-"""Shards in worker processes: one `WorkerPool` a process, one `ShardExecutor` a daemon.
+"""Runs shards in a pool of worker processes and enforces their resource limits.
 
-The pool starts its workers with the first shards (or in `start_all`), keeps them running, kills a
-worker that exceeds a limit of its shard, and starts another. Each run ends in exactly one
-`ShardFinished`. Its codes:
+A process has one `WorkerPool`, which the `ShardExecutor` of each daemon in that process shares. The
+pool starts its workers on demand (or in `start_all`) and reuses them. It kills and replaces a
+worker whose shard exceeds a limit. Each run ends in exactly one `ShardFinished`, with one of these
+codes:
 
 "ok", "stopped", "wall-limit", "memory-limit", "output-limit", "fuel-limit", "bad-model",
 "bad-module", "bad-input", "unknown-import", "wasm-failed", "command-failed", "no-accelerator",
-"command-not-allowed", "blob-missing", "executor-full", "crashed", and for an output that cannot
-be kept "store-full", "store-failed" or "blob-too-large".
+"command-not-allowed", "blob-missing", "executor-full" or "crashed". If the output cannot be stored,
+the code is "store-full", "store-failed" or "blob-too-large".
 
-One run is a `_Run`, from the queue to its output in the store. While a program runs, a
-`CheckpointWatcher` copies the states that it saves.
+A `_Run` tracks one run from the queue until its output is in the blob store. While a program runs,
+a `CheckpointWatcher` copies the checkpoints that it saves.
 """
 
 from __future__ import annotations
@@ -42,32 +43,50 @@ if TYPE_CHECKING:
 
 Post: TypeAlias = Callable[[Event], None]
 InjectUpset: TypeAlias = Callable[[Path, ShardFinished], ShardFinished]
-"""A laboratory's change to an output, made in a thread before it is hashed; returns how the run
-ended."""
+"""A fault-injection hook that simulates a radiation upset by corrupting a shard's output file.
+
+It runs in a thread before the output is hashed, and returns the `ShardFinished` to report.
+"""
 
 QUEUE_MAX = 1024
+"""Default maximum number of shards that wait for a worker. More fail with "executor-full"."""
+
 ENDING_MAX = 16
-"""Runs that have ended and whose outputs are not stored yet: a slow disk slows the workers."""
+"""Maximum number of finished runs whose outputs are still being stored.
+
+At this limit workers wait, so a slow disk applies backpressure.
+"""
 
 STDERR_BYTES_MAX = 65_536
-"""Of one run, posted as `ShardLogged`."""
+"""Maximum bytes of a run's stderr, and of its live stdout, posted as `ShardLogged` events."""
 
 FILES_MAX = 1_000
-"""That a program may keep in its folder at a time."""
+"""Maximum number of files that a program may have in its working folder at one time."""
 
 _CHECK_S = 0.05
-"""Between two checks of the memory and disk of a running worker."""
+"""Interval between checks of a running worker's memory and disk use."""
 _STDERR_S = 0.5
-"""Between two looks at the standard error of a program."""
+"""Interval at which a running program's stderr is polled for new output."""
 _GRACE_S = {"wasm": 0.5}
-"""A module ends itself at its wall limit: a killed worker would have to start and compile again."""
+"""Extra time past the wall-clock limit before the pool kills a worker, by kind of shard.
+
+A worker interrupts WebAssembly itself, which avoids restarting the worker and recompiling.
+"""
 _STOPPED = ("stopped", "it was stopped on request")
+"""The code and message of a run that was stopped on request."""
+
 _UNRELIABLE = frozenset({"memory-limit", "crashed"})
-"""After these a process may live, but failed allocations leave native libraries in odd states."""
+"""Result codes after which a worker is replaced even if it is still alive.
+
+A failed allocation can leave native libraries in an inconsistent state.
+"""
 
 
 class ShardExecutor:
-    """`ExecutorPort` of one daemon over the pool that it shares with others."""
+    """One daemon's `ExecutorPort`, which runs its shards on a shared `WorkerPool`.
+
+    Results, logs and checkpoints are reported as events through `post`.
+    """
 
     def __init__(
         self,
@@ -87,35 +106,38 @@ class ShardExecutor:
         self._runs: dict[str, _Run] = {}
 
     def run(self, shard: RunShard) -> None:
-        """Queue it. A second order for a run that is still going changes nothing."""
+        """Queue a shard. The call is ignored if the same run is already queued or running.
+
+        A forbidden command or a full queue is reported at once as a failed `ShardFinished`.
+        """
         if shard.run in self._runs:
             return
         if shard.kind == "command" and not self.allow_commands:
-            message = "this daemon runs no commands; its operator may allow them"
+            message = "this daemon does not run commands; start it with --allow-command"
             self.post(ShardFinished(shard.run, "command-not-allowed", message))
             return
         run = _Run(
             shard, self.blobs, self._post, self._finish, self.inject_upset, self.accelerators
         )
         if not self.pool.offer(run):
-            message = f"{self.pool.queue_max} shards are waiting already"
+            message = f"{self.pool.queue_max} shards are already queued"
             self.post(ShardFinished(shard.run, "executor-full", message))
             return
         self._runs[shard.run] = run
 
     def stop(self, run: str) -> None:
-        """Remove a run from the queue, or kill its worker; nothing if it has ended."""
+        """Remove a run from the queue or kill its worker. Do nothing if the run has ended."""
         if run in self._runs:
             self.pool.cancel(self._runs[run])
 
     def close(self) -> None:
-        """Stop every run and post nothing: the daemon is shutting down."""
+        """Stop every run without posting further events, because the daemon is shutting down."""
         self.post = _discard
         for run in list(self._runs):
             self.stop(run)
 
     def _post(self, event: Event) -> None:
-        self.post(event)  # as it is now: `close` replaces it
+        self.post(event)  # looked up on each call, because `close` replaces it
 
     def _finish(self, finished: ShardFinished) -> None:
         del self._runs[finished.run]
@@ -123,13 +145,18 @@ class ShardExecutor:
 
 
 def _discard(_event: Event) -> None:
-    """Takes the events of a daemon that is shutting down."""
+    """Ignore an event that is posted while the daemon shuts down."""
 
 
 class WorkerPool:
-    """`size` worker processes, by default one a processor, that serve a bounded queue in order.
+    """A fixed number of worker processes that run shards from a bounded FIFO queue.
 
-    `busy` is entered while a worker starts or runs: a simulation stops its clock meanwhile.
+    Args:
+        size: The number of workers. The default is one per usable CPU core.
+        queue_max: The maximum number of queued shards.
+        scratch: The parent of the workers' temporary folder; by default the system's.
+        busy: Returns a context manager that is held while a worker starts or runs a shard. A
+            simulation uses it to pause its clock.
     """
 
     def __init__(
@@ -153,16 +180,20 @@ class WorkerPool:
 
     @property
     def waiting(self) -> int:
-        """Shards that no worker has taken yet."""
+        """The number of queued shards that no worker has taken yet."""
         return len(self._queue)
 
     @property
     def ready(self) -> int:
-        """Worker processes that are alive, their libraries loaded."""
+        """The number of worker processes that are alive and have loaded their libraries."""
         return sum(worker.alive for worker in self._workers)
 
     async def start_all(self) -> None:
-        """Start every worker now and return when all are ready. Raises MeshError "crashed"."""
+        """Start every worker now, and wait until all are ready.
+
+        Raises:
+            MeshError: "crashed" if a worker fails to start.
+        """
         self._keep_started = True
         self._start_failure = None
         self._idle.unpark_all()
@@ -172,19 +203,19 @@ class WorkerPool:
                 raise self._start_failure
 
     async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Serve until cancelled; then every worker is killed and reaped, and nothing is posted."""
+        """Run queued shards until cancelled, then kill and reap all workers without posting."""
         with scratch_folder("meshd-workers", self._scratch) as folder:
             self._workers = [WorkerProcess(folder / str(number)) for number in range(self.size)]
             try:
                 async with trio.open_nursery() as nursery:
                     for worker in self._workers:
-                        nursery.start_soon(self._attend, worker, nursery)
+                        nursery.start_soon(self._serve_queue, worker, nursery)
                     task_status.started()
             finally:
                 self._workers = []
 
     def offer(self, run: _Run) -> bool:
-        """Queue a run; False when the queue is full."""
+        """Add a run to the queue and return True, or return False if the queue is full."""
         if len(self._queue) >= self.queue_max:
             return False
         self._queue.append(run)
@@ -192,7 +223,7 @@ class WorkerPool:
         return True
 
     def cancel(self, run: _Run) -> None:
-        """End a queued run now, and a running one as soon as its worker is dead."""
+        """Stop a run: at once if it is queued, and otherwise when its worker has been killed."""
         run.stopped = True
         if run in self._queue:
             self._queue.remove(run)
@@ -200,8 +231,8 @@ class WorkerPool:
         else:
             run.scope.cancel()
 
-    async def _attend(self, worker: WorkerProcess, nursery: trio.Nursery) -> None:
-        """Give one worker its runs; replace its process when that is gone or unreliable."""
+    async def _serve_queue(self, worker: WorkerProcess, nursery: trio.Nursery) -> None:
+        """Feed queued runs to one worker, restarting its process if it dies or is unreliable."""
         try:
             while True:
                 if (self._keep_started or worker.starts) and not worker.alive:
@@ -225,7 +256,7 @@ class WorkerPool:
             await worker.kill()
 
     async def _end(self, run: _Run, finished: ShardFinished, cleanup: contextlib.ExitStack) -> None:
-        """Store the output and report the end, while the worker has its next run."""
+        """Store a run's output and post its result, while the worker starts its next run."""
         with cleanup:
             try:
                 finished = await run.store_output(finished)
@@ -238,21 +269,24 @@ class WorkerPool:
             with self._busy():
                 await worker.start()
         except (MeshError, OSError) as error:
-            # The next shard tries again, and reports a failure.
+            # The next shard retries the start, and reports the error if that fails too.
             self._start_failure = _worker_failure(error)
         self._started.unpark_all()
 
 
 def _worker_failure(error: MeshError | OSError) -> MeshError:
-    """Why a worker cannot run; the machine itself may be out of files or processes."""
+    """Convert an OSError, such as running out of file descriptors, to a "crashed" MeshError.
+
+    A MeshError is returned unchanged.
+    """
     if isinstance(error, MeshError):
         return error
-    return MeshError("crashed", f"this machine refuses what a worker needs: {error}")
+    return MeshError("crashed", f"the operating system cannot run a worker: {error}")
 
 
 @dataclass(slots=True, eq=False)
 class _Run:
-    """One run of a shard on its way through the pool."""
+    """The state of one run of a shard, from the queue until its output is stored."""
 
     shard: RunShard
     blobs: BlobStore
@@ -262,17 +296,20 @@ class _Run:
     accelerators: tuple[str, ...] = ()
     stopped: bool = False
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
+    """The cancel scope of the current wait for the worker; cancelling it forces a check."""
     output: Path | None = None
-    """Where the output is until the store has it."""
+    """The temporary path of the output until it is moved into the blob store."""
     stderr_bytes: int = 0
+    """The number of bytes of the program's stderr that have been posted."""
     stdout_bytes: int = 0
-    """What was posted of each."""
+    """The number of bytes of the program's live stdout that have been posted."""
 
     def ended(self, code: str, message: str, wall_ns: Duration = 0) -> ShardFinished:
+        """Return a `ShardFinished` for this run with the given code and no output."""
         return ShardFinished(self.shard.run, code, message, wall_ns=wall_ns)
 
     async def run_in(self, worker: WorkerProcess) -> ShardFinished:
-        """Run the shard to its end, whatever that is. The output is not stored yet."""
+        """Run the shard in `worker` and return its result, without storing the output."""
         names = tuple(dict.fromkeys(self.shard.cids))
         try:
             await worker.start()
@@ -291,7 +328,10 @@ class _Run:
             return self.ended(failure.code, failure.message)
 
     async def _watch(self, worker: WorkerProcess) -> ShardFinished:
-        """The worker's answer, or why it was killed before it gave one."""
+        """Wait for the worker's reply, while enforcing limits and posting logs and checkpoints.
+
+        If the run is stopped or exceeds a limit, kill the worker and return the reason instead.
+        """
         shard = self.shard
         begun = trio.current_time()
         deadline = begun + shard.wall_ns / SECOND + _GRACE_S.get(shard.kind, 0.0)
@@ -321,7 +361,7 @@ class _Run:
     def _reason_to_kill(
         self, worker: WorkerProcess, now: float, begun: float, deadline: float
     ) -> tuple[str, str] | None:
-        """Code and message if the run was stopped or exceeds a limit."""
+        """Return a code and message if the run was stopped or exceeds a limit, or else None."""
         shard = self.shard
         if self.stopped:
             return _STOPPED
@@ -335,12 +375,12 @@ class _Run:
         if worker.exceeds_disk_limits(FILES_MAX):
             return (
                 "output-limit",
-                "it was killed as it left more files, or larger ones, than it may",
+                "it was killed for exceeding its limit on the number or size of files",
             )
         return None
 
     def _post_logs(self, worker: WorkerProcess) -> None:
-        """Post what the program has written since the last call, up to a bound."""
+        """Post the program's new stderr and live stdout, up to `STDERR_BYTES_MAX` of each."""
         if self.shard.options.live_output and self.output is not None:
             self._post_stdout(self.output)
         while self.stderr_bytes < STDERR_BYTES_MAX:
@@ -354,7 +394,7 @@ class _Run:
             self.post(ShardLogged(self.shard.run, text))
 
     def _post_stdout(self, output: Path) -> None:
-        with contextlib.suppress(OSError), output.open("rb") as file:  # it has not begun
+        with contextlib.suppress(OSError), output.open("rb") as file:  # it may not exist yet
             file.seek(self.stdout_bytes)
             while self.stdout_bytes < STDERR_BYTES_MAX and (
                 data := file.read(STDERR_CHARACTERS_MAX)
@@ -363,7 +403,7 @@ class _Run:
                 self.stdout_bytes += len(data)
 
     def hold_output(self, finished: ShardFinished, data: bytes) -> ShardFinished:
-        """How the run ended, for a small output that came with the worker's answer."""
+        """Give the blob store an output that came inline in the reply, and return the result."""
         self.output = None
         try:
             return replace(finished, output=self.blobs.hold(data))
@@ -371,7 +411,7 @@ class _Run:
             return self.ended(error.code, error.message)
 
     async def store_output(self, finished: ShardFinished) -> ShardFinished:
-        """How the run ended, once its output is hashed and in the store."""
+        """Hash the output file and move it into the blob store; return the run's final result."""
         if finished.code != "ok" or self.output is None:
             return finished
         try:
@@ -383,12 +423,15 @@ class _Run:
             return self.ended(error.code, error.message)
 
     def _adopt(self, output: Path) -> tuple[Cid, bytes | None]:
-        """Move an output to the store, in a thread; returns the bytes of a small one as well."""
+        """Move an output into the blob store; return its CID, and its bytes if it is small.
+
+        This blocks on the disk, so it must run in a thread.
+        """
         try:
             cid, size = name_file(output)
             data = output.read_bytes() if size <= PUSHED_BYTES_MAX else None
         except OSError as error:
-            raise MeshError("store-failed", f"cannot keep an output: {error}") from error
+            raise MeshError("store-failed", f"cannot store an output: {error}") from error
         if size > self.shard.output_bytes_max:
             message = f"the output is {size} bytes; the limit is {self.shard.output_bytes_max}"
             raise MeshError("output-limit", message)
@@ -396,24 +439,25 @@ class _Run:
         return cid, data
 
     def remove_output(self) -> None:
-        """Remove an output that the store has not taken."""
+        """Delete the temporary output file, unless it has been moved into the blob store."""
         if self.output is not None:
             with contextlib.suppress(OSError):
                 self.output.unlink(missing_ok=True)
 
 
 CHECKPOINT_PAUSE_MIN_S = 0.5
-"""Between two copies of a state, however often its job asks for them."""
+"""Minimum interval between copies of a program's checkpoint, whatever its job requests."""
 
 _COPY_BYTES = 1 << 20
+"""Size of the chunks in which a checkpoint is copied."""
 
 
 class CheckpointWatcher:
-    """Copies each new state that a program saves to the store, no more often than its job allows.
+    """Copies a running program's checkpoints to the blob store, at most once per job interval.
 
-    A program writes its state beside out/state and renames it; a later run of the shard gets the
-    newest as in/state. The file belongs to the program, so links are not followed, and no more is
-    copied than the limit of its output.
+    A program saves a checkpoint by writing a temporary file and renaming it to `out/state`. A later
+    run of the shard receives the newest checkpoint as `in/state`. The program controls the file, so
+    symlinks are not followed and the size is limited to the shard's output limit.
     """
 
     def __init__(self, shard: RunShard, blobs: BlobStore, post: Post, begun: float) -> None:
@@ -423,10 +467,13 @@ class CheckpointWatcher:
         self._pause_s = max(CHECKPOINT_PAUSE_MIN_S, shard.checkpoint_ns / SECOND)
         self._due = begun + self._pause_s
         self._last: tuple[int, int, int] | None = None
-        """Inode, time of writing and size of the file copied last."""
+        """The inode, modification time and size of the last checkpoint copied, or None."""
 
     async def poll(self, state: Path, now: float) -> None:
-        """Copy the state and post ShardCheckpointed, if there is a new one."""
+        """Store the checkpoint at `state` and post `ShardCheckpointed`, if it is new and due.
+
+        A failure to store it is written to the shard's log, and the run continues.
+        """
         if not self._shard.checkpoint_ns or now < self._due:
             return
         self._due = now + self._pause_s
@@ -437,7 +484,7 @@ class CheckpointWatcher:
             cid, size = await trio.to_thread.run_sync(name_file, target)
             self._blobs.adopt(target, cid, size)
         except (OSError, MeshError) as error:
-            text = f"[its state could not be kept: {error}]\n"
+            text = f"[its checkpoint could not be saved: {error}]\n"
             self._post(ShardLogged(self._shard.run, text))
         else:
             self._post(ShardCheckpointed(self._shard.run, Cid(cid)))
@@ -445,7 +492,11 @@ class CheckpointWatcher:
             target.unlink(missing_ok=True)
 
     def _copy(self, state: Path, target: Path) -> bool:
-        """Whether there was a new state. Raises MeshError "output-limit"."""
+        """Copy the checkpoint to `target` if it has changed, and return whether it was copied.
+
+        Raises:
+            MeshError: "output-limit" if the checkpoint is larger than the shard's output limit.
+        """
         try:
             source = os.open(state, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
         except FileNotFoundError:  # the program has saved nothing yet
@@ -461,7 +512,7 @@ class CheckpointWatcher:
                 while data := file.read(_COPY_BYTES):
                     left -= len(data)
                     if left < 0:
-                        message = f"it is beyond the limit of {self._shard.output_bytes_max} bytes"
+                        message = f"it exceeds the limit of {self._shard.output_bytes_max} bytes"
                         raise MeshError("output-limit", message)
                     copy.write(data)
         return True

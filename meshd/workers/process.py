@@ -1,6 +1,6 @@
-"""One worker process as the pool sees it: started, given an assignment, watched, killed, reaped.
+"""The pool's handle on one worker process, which it starts, monitors, kills and reaps.
 
-Its messages are in `pipe.py`; what runs inside it is in `child/main.py`.
+The messages are defined in `pipe.py`, and the worker's own code is in `child/main.py`.
 """
 
 from __future__ import annotations
@@ -28,22 +28,27 @@ from meshd.workers.pipe import READY, Assignment, encode_message, take_answer
 from protocols.errors import MeshError
 
 STALL_S = 30.0
-"""A worker that gets no processor time for so long while it starts is given up."""
+"""Time for which a starting worker may use no CPU time before its start counts as failed."""
 
 _GRACE_S = 2.0
+"""Time to wait for a worker to exit by itself after one of its pipes has closed."""
+
 _TAIL_BYTES = 500
+"""Number of bytes at the end of a dead worker's stderr that are searched for the cause."""
 
 _COMMAND = (sys.executable, "-P", "-m", "meshd.workers.child.main")
+"""The command line that starts a worker process."""
 
 
 class WorkerProcess:
-    """A process with a scratch folder, its cwd. Killed, it can be started again."""
+    """A restartable worker process, whose working directory is its own scratch folder."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.run_folder = RunFolder(folder / RUN_FOLDER)
-        """The files of the program it runs."""
+        """The folder with the files of the program that the worker is running."""
         self.starts = 0
+        """The number of times that the process has been started."""
         self._process: trio.Process | None = None
         self._ready = False
         self._received = bytearray()
@@ -52,11 +57,15 @@ class WorkerProcess:
 
     @property
     def alive(self) -> bool:
-        """Started, its libraries loaded, and not ended."""
+        """Whether the process is running and has finished loading its libraries."""
         return self._ready and self._process is not None and self._process.poll() is None
 
     async def start(self) -> None:
-        """Start it unless it lives, and wait until it is ready. Raises MeshError "crashed"."""
+        """Start the process unless it is alive, and wait until it is ready.
+
+        Raises:
+            MeshError: "crashed" if the process stalls or dies while starting.
+        """
         if self.alive:
             return
         await self.kill()
@@ -77,7 +86,7 @@ class WorkerProcess:
         self._ready = await self._wait_ready(self._process.pid)
         if not self._ready:
             await self.kill()
-            message = f"a worker's start stood still for {STALL_S:g} s; is this machine overloaded?"
+            message = f"a worker stalled for {STALL_S:g} s at startup; is this machine overloaded?"
             raise MeshError("crashed", message)
 
     async def _wait_ready(self, pid: int) -> bool:
@@ -92,37 +101,43 @@ class WorkerProcess:
         return False
 
     async def send(self, assignment: Assignment) -> None:
-        """Set it to work. Raises MeshError "crashed"."""
+        """Send the worker a shard to run, after resetting its stderr and memory baseline.
+
+        Raises:
+            MeshError: If the worker has died, with a code as in `receive`.
+        """
         assert self._process is not None and self._process.stdin is not None
         self._shard = assignment.shard
         for path in (self._errors, self.run_folder.stderr):
             if _size(path):
                 os.truncate(path, 0)
-        with contextlib.suppress(psutil.Error):  # it has ended, as sending will show
+        with contextlib.suppress(psutil.Error):  # if it has exited, the send below reports that
             self._base_bytes = self._watched.memory_info().rss
         try:
             await self._process.stdin.send_all(encode_message(assignment))
         except trio.BrokenResourceError:
-            raise await self._death() from None
+            raise await self._exit_error() from None
 
     async def receive(self) -> ShardFinished:
-        """Its next answer; cancelled, it loses nothing. Raises MeshError if it died instead.
+        """Wait for the worker's next reply. Cancelling the wait loses no data.
 
-        The code is then "memory-limit" where it died of want of memory, else "crashed".
+        Raises:
+            MeshError: "memory-limit" if the worker died for lack of memory, or "crashed" if it died
+                otherwise.
         """
         assert self._process is not None and self._process.stdout is not None
         while (answer := take_answer(self._received)) is None:
             data = await self._process.stdout.receive_some()
             if not data:
-                raise await self._death()
+                raise await self._exit_error()
             self._received += data
         return answer
 
     async def throttle(self, seconds: float) -> None:
-        """Suspend it with all it started: a node that is hot runs slower."""
+        """Suspend the worker and its descendants for `seconds`, to throttle a hot node."""
         assert self._process is not None
         suspended: list[psutil.Process] = []
-        with contextlib.suppress(psutil.Error):  # one of them has just ended
+        with contextlib.suppress(psutil.Error):  # one of the processes has just exited
             root = psutil.Process(self._process.pid)
             for process in (root, *root.children(recursive=True)):
                 process.suspend()
@@ -135,12 +150,14 @@ class WorkerProcess:
                     process.resume()
 
     def used_bytes(self) -> int:
-        """Resident memory beyond what it held when it was set to work, descendants included."""
+        """Return the growth in resident memory since the shard began, including subprocesses."""
         return self._resident_bytes() - self._base_bytes
 
     def exceeds_disk_limits(self, files_max: int) -> bool:
-        """Whether its program keeps more than `files_max` files, or more bytes than its limits of
-        output and memory together.
+        """Return whether the running program has created too many files or too many bytes.
+
+        The limits are `files_max` files and the sum of the shard's output and memory limits. The
+        inputs and files that came with the job are not counted.
         """
         if self._shard is None or self._shard.kind == "onnx":
             return False
@@ -160,7 +177,7 @@ class WorkerProcess:
         return size > self._shard.output_bytes_max + self._shard.memory_bytes
 
     def stderr(self, offset: int, length: int) -> bytes:
-        """What the program it runs has written to standard error from `offset` on."""
+        """Return up to `length` bytes of the running program's stderr, starting at `offset`."""
         if _size(self.run_folder.stderr) <= offset:
             return b""
         try:
@@ -171,7 +188,10 @@ class WorkerProcess:
             return b""
 
     async def kill(self) -> None:
-        """End it with all it started, reap it, empty its folder. Cancellation waits for that."""
+        """Kill the worker and its descendants, reap it, and remove its folder.
+
+        The cleanup is shielded from cancellation.
+        """
         process = self._process
         self._process = None
         self._ready = False
@@ -181,7 +201,7 @@ class WorkerProcess:
         with trio.CancelScope(shield=True):
             await process.stdin.aclose()
             if self._shard is not None and self._shard.kind == "command":
-                # At the end of its stdin a worker kills *and reaps* what its command started.
+                # On EOF the worker kills *and reaps* its command's processes, so give it time.
                 with trio.move_on_after(_GRACE_S):
                     await process.wait()
             _kill_tree(process)
@@ -192,6 +212,7 @@ class WorkerProcess:
 
     @cached_property
     def _errors(self) -> Path:
+        """The file that captures the stderr of the worker itself, as opposed to its program."""
         return self.folder.with_name(self.folder.name + ".stderr")
 
     def _resident_bytes(self) -> int:
@@ -203,12 +224,12 @@ class WorkerProcess:
             if self._shard is not None and self._shard.kind == "command":
                 for process in root.children(recursive=True):
                     total += process.memory_info().rss
-        except psutil.Error:  # one of them has just ended
+        except psutil.Error:  # one of the processes has just exited
             pass
         return int(total)
 
-    async def _death(self) -> MeshError:
-        """Why it ended, by its exit status and the end of its standard error."""
+    async def _exit_error(self) -> MeshError:
+        """Return an error that explains the worker's death, from its exit status and stderr."""
         assert self._process is not None
         self._ready = False
         with trio.move_on_after(_GRACE_S):
@@ -222,7 +243,7 @@ class WorkerProcess:
         elif status < 0:
             how = f"was ended by signal {-status} ({signal.strsignal(-status)})"
             if -status == signal.SIGKILL:
-                how += ", by a person or a kernel out of memory"
+                how += ", sent by a user or by the kernel's out-of-memory killer"
         else:
             how = f"ended with exit code {status}"
         last = text.splitlines()[-1] if text else ""
@@ -230,7 +251,10 @@ class WorkerProcess:
 
 
 def worker_environment(folder: Path) -> dict[str, str]:
-    """Nothing of the daemon's own environment, which may hold secrets."""
+    """Return the environment of a worker process whose home is `folder`.
+
+    The daemon's environment may hold secrets, so only its GPU and telemetry settings are inherited.
+    """
     assert meshd.__file__ is not None
     return {
         **limits.environment(folder),
@@ -246,9 +270,9 @@ def _kill_tree(process: trio.Process) -> None:
         return
     try:
         descendants = psutil.Process(process.pid).children(recursive=True)
-    except (psutil.Error, OSError):  # out of file descriptors: its process group has to do
+    except (psutil.Error, OSError):  # out of file descriptors: kill only the process group
         descendants = []
-    with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS: it has just ended
+    with contextlib.suppress(ProcessLookupError, PermissionError):  # macOS: it has just exited
         os.killpg(process.pid, signal.SIGKILL)
     for descendant in descendants:
         with contextlib.suppress(psutil.Error):

@@ -1,4 +1,4 @@
-"""A temporary folder that is removed with its process, also after a crash."""
+"""Creates temporary folders that are cleaned up even if their process is killed."""
 
 from __future__ import annotations
 
@@ -11,15 +11,19 @@ from collections.abc import Iterator
 from pathlib import Path
 
 YOUNG_S = 60.0
-"""A younger folder may not be locked yet."""
+"""Minimum age of a scratch folder before it is swept; a newer one may not be locked yet."""
 
 
 @contextlib.contextmanager
 def scratch_folder(name: str, root: Path | None = None) -> Iterator[Path]:
-    """A folder of this process alone, below `root` or the system's folder for temporary files.
+    """Create a private temporary folder, and remove it on exit.
 
-    The kernel releases a lock when its process dies: folders of the same name that killed
-    processes left are removed first.
+    The folder is locked with `flock`, which the kernel releases when the process dies. Old unlocked
+    folders with the same prefix were left by killed processes, and are removed first.
+
+    Args:
+        name: The prefix of the folder's name.
+        root: The parent folder; by default the system's temporary directory.
     """
     folder = Path(tempfile.mkdtemp(prefix=f"{name}-", dir=root))
     lock = os.open(folder, os.O_RDONLY)
@@ -33,10 +37,10 @@ def scratch_folder(name: str, root: Path | None = None) -> Iterator[Path]:
 
 
 def _sweep(name: str, ours: Path) -> None:
-    """Remove folders of the same name that are older than ours and not locked."""
+    """Remove unlocked folders with this prefix that are at least `YOUNG_S` older than `ours`."""
     before = ours.stat().st_mtime - YOUNG_S
     for folder in ours.parent.glob(f"{name}-*"):
-        with contextlib.suppress(OSError):  # another user's, removed, or in use
+        with contextlib.suppress(OSError):  # owned by another user, already removed, or locked
             if folder.is_symlink() or folder.stat().st_mtime > before:
                 continue
             lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)

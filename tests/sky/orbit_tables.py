@@ -1,4 +1,4 @@
-"""Orbits written as tables for tests: OEM, operators' files, and their elements."""
+"""Test orbits, and helpers that write them as OEM files and operator ephemerides."""
 
 from __future__ import annotations
 
@@ -11,9 +11,16 @@ from meshd.sky.timescale import FloatArray, IntArray, format_time
 from protocols.types import HOUR, MINUTE
 
 T0 = parse_time("2025-06-28T00:00:00Z")
+"""The epoch of the test orbits, and the start of their ephemerides."""
+
 LOW = Elements("LOW", 1, T0, 53.0, 10.0, 0.001, 20.0, 30.0, 15.05, bstar=1e-4)
+"""A test satellite in a low orbit inclined at 53 degrees, with drag."""
+
 HIGH = Elements("HIGH", 2, T0, 98.0, 50.0, 0.01, 0.0, 0.0, 14.2)
+"""A test satellite in a higher, slightly eccentric, near-polar orbit."""
+
 HEADER = "CCSDS_OEM_VERS = 2.0\nCREATION_DATE = 2025-06-28T00:00:00\nORIGINATOR = MESHD\n"
+"""The header lines of an OEM in key = value notation."""
 
 
 def sgp4_states(e: Elements, instants: IntArray) -> FloatArray:
@@ -53,12 +60,15 @@ def random_instants(count: int = 50) -> IntArray:
 
 
 LAGRANGE_9 = "INTERPOLATION = LAGRANGE\nINTERPOLATION_DEGREE = 9\n"
-"""Positions by themselves. SGP4's velocities are not quite the slope of its positions: a Hermite
-polynomial through both is 10 to 50 cm off between nodes a minute apart."""
+"""OEM metadata that selects Lagrange interpolation, which treats positions separately.
+
+SGP4's velocities are not exactly the derivative of its positions, so a Hermite polynomial through
+both is 10 to 50 cm off between states a minute apart.
+"""
 
 
 def astropy_to(frame: str, instants: IntArray, states: FloatArray) -> FloatArray:
-    """TEME states in another frame, by astropy."""
+    """Convert TEME states to another reference frame with astropy."""
     coordinates = pytest.importorskip("astropy.coordinates")
     from astropy import units as u
     from astropy.time import Time
@@ -98,6 +108,7 @@ def operator_text(instants: IntArray, states: FloatArray, covariance: bool = Tru
 
 
 NAME = "MEME_100002_STARLINK-36840_1790000_Operational_1463017380_UNCLASSIFIED.txt"
+"""A file name in the form that SpaceX uses for operator ephemerides."""
 
 
 def omm(*elements: Elements) -> str:
@@ -113,4 +124,7 @@ def omm(*elements: Elements) -> str:
 
 
 OEM = HEADER + "".join(segment(e.name, grid(6), sgp4_states(e, grid(6))) for e in (LOW, HIGH))
+"""A short OEM with one segment for each of `LOW` and `HIGH`."""
+
 OPERATOR = operator_text(grid(6), sgp4_states(LOW, grid(6)))
+"""A short operator ephemeris of the satellite `LOW`."""

@@ -1,4 +1,4 @@
-"""New elements take effect at an agreed tick, in whatever order nodes receive them."""
+"""Tests that new elements take effect at an agreed time, in whatever order nodes receive them."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from protocols.errors import InputError
 from protocols.types import HOUR, MINUTE, SECOND, Instant
 
 T0 = 1_767_225_600 * SECOND
+"""The reference time of these tests, 2026-01-01T00:00:00Z."""
 
 
 def elements(number: int, epoch: Instant = T0 - HOUR, anomaly: float = 10.0) -> Elements:
@@ -30,6 +31,7 @@ def elements(number: int, epoch: Instant = T0 - HOUR, anomaly: float = 10.0) -> 
 
 
 SKY = sky_from_catalog(make_catalog(enumerate(map(elements, range(1, 6)))))
+"""A constellation of five satellites, with catalogue numbers 1 to 5."""
 
 
 def tick(n: int) -> Instant:
@@ -53,7 +55,8 @@ def test_new_elements_take_effect_at_their_tick() -> None:
 
 
 def test_older_elements_and_unknown_satellites_are_refused() -> None:
-    stale, unknown = elements(1, T0 - 2 * HOUR), elements(77, T0)
+    stale = elements(1, T0 - 2 * HOUR)
+    unknown = elements(77, T0)
     update = ElementUpdate(tick(1), (stale, unknown, elements(3, T0)))
     schedule, refused = ElementSchedule(SKY).accept(update, T0)
     assert [(r.name, r.code) for r in refused] == [
@@ -96,7 +99,8 @@ def test_the_order_of_updates_does_not_matter(updates: list[ElementUpdate], rand
 
 def test_a_wrong_epoch_is_refused_or_corrected_by_a_later_update() -> None:
     year = 365 * 24 * HOUR
-    far_ahead, plausible = elements(1, T0 + 9 * year), elements(1, T0 + 20 * HOUR, anomaly=99.0)
+    far_ahead = elements(1, T0 + 9 * year)
+    plausible = elements(1, T0 + 20 * HOUR, anomaly=99.0)
     with pytest.raises(InputError, match="more than a day after") as refused:
         ElementSchedule(SKY).accept(ElementUpdate(tick(1), (far_ahead,)), T0)
     assert refused.value.code == "epoch-ahead"
@@ -127,12 +131,12 @@ published_updates = st.builds(
 def test_nodes_that_receive_authors_in_any_order_agree(
     updates: list[ElementUpdate], random: object, late: int
 ) -> None:
-    """Some receive an update before its tick, others long after."""
+    """Some nodes receive an update before it takes effect, and others long afterwards."""
 
     def digests(updates: list[ElementUpdate], now: Instant) -> list[str]:
         schedule = ElementSchedule(SKY)
         for update in updates:
-            with suppress(InputError):  # a later update of that author is known
+            with suppress(InputError):  # that author's later update has already arrived
                 schedule, _ = schedule.accept_published(update, now)
         return [schedule.sky_at(tick(n)).digest for n in range(max(0, late), 5)]
 
@@ -142,7 +146,7 @@ def test_nodes_that_receive_authors_in_any_order_agree(
 
 
 def test_updates_in_effect_are_merged() -> None:
-    """A daemon that receives elements each day stores one set a satellite."""
+    """A daemon that receives new elements every day stores only one set per satellite."""
     schedule = ElementSchedule(SKY)
     for day in range(20):
         now = T0 + day * 24 * HOUR
@@ -156,7 +160,7 @@ def test_updates_in_effect_are_merged() -> None:
 @pytest.mark.parametrize(
     ("at", "message"),
     [
-        (tick(1) + SECOND, "whole ten minutes"),
+        (tick(1) + SECOND, "multiple of ten minutes"),
         (tick(0), "too soon"),
         (tick(-3), "too soon"),
         (T0 + AHEAD_MAX_NS + TICK_NS, "days ahead"),

@@ -1,4 +1,4 @@
-"""Element sets: which are accepted, which are refused, and with what line and code."""
+"""Tests which element sets are accepted, and the line and code reported for rejected ones."""
 
 from __future__ import annotations
 
@@ -21,10 +21,14 @@ ISS = (
     "1 25544U 98067A   14020.93268519  .00009878  00000-0  18200-3 0  5082",
     "2 25544  51.6498 109.4756 0003572  55.9686 274.8005 15.49815350868473",
 )
+"""The TLE of the International Space Station."""
+
 VANGUARD = (
     "1 00005U 58002B   00179.78495062  .00000023  00000-0  28098-4 0  4753",
     "2 00005  34.2682 348.7242 1859667 331.7664  19.3264 10.82419157413667",
 )
+"""The TLE of Vanguard 1."""
+
 OMM: dict[str, Any] = {
     "OBJECT_NAME": "ISS (ZARYA)",
     "OBJECT_ID": "1998-067A",
@@ -44,10 +48,11 @@ OMM: dict[str, Any] = {
     "MEAN_MOTION_DOT": 8.74e-6,
     "MEAN_MOTION_DDOT": 0,
 }
+"""The fields of a valid orbit mean-elements message."""
 
 
 def resum(line: str) -> str:
-    """The line with a valid checksum, so that only the other fault is reported."""
+    """Return the line with a corrected checksum, so that only the intended error is reported."""
     return line[:68] + str(checksum(line))
 
 
@@ -189,7 +194,8 @@ def test_not_json_is_an_error() -> None:
 
 
 def test_the_digest_depends_on_the_elements_and_not_on_the_text() -> None:
-    plain, spaced = parse_tle(text(ISS, VANGUARD)), parse_tle("# a note\n\n" + text(ISS, VANGUARD))
+    plain = parse_tle(text(ISS, VANGUARD))
+    spaced = parse_tle("# a note\n\n" + text(ISS, VANGUARD))
     assert plain.digest == spaced.digest
     assert plain.digest != parse_tle(text(VANGUARD, ISS)).digest
     assert plain.digest != parse_tle(text(ISS)).digest

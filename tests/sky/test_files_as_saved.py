@@ -1,4 +1,4 @@
-"""Files as Windows, spreadsheets and browsers save them give the result of the clean file."""
+"""Tests that files saved by Windows tools, spreadsheets and browsers load like the originals."""
 
 from __future__ import annotations
 
@@ -26,10 +26,19 @@ from tests.sky.orbit_tables import HIGH, LOW, OEM, T0, omm, sgp4_states
 from tests.sky.test_formats import MESSAGES, WRITERS
 
 LINES = (EXPERIMENTS / "oneweb-2025-09-23.tle").read_text().splitlines(keepends=True)[:90]
+"""The first 90 lines of the bundled OneWeb catalogue."""
+
 TLE = "".join(LINES)
+"""A catalogue of 30 OneWeb satellites in TLE format."""
+
 ORBITS = {"TLE": TLE, "OEM": OEM} | {name: write(MESSAGES) for name, write in WRITERS.items()}
+"""A sample text in each format of orbital data, keyed by the format's name."""
+
 PLAN = "@ 2026/06/28-12:00:00\na contact +0 +9 1 2 9\na contact +0 +9 2 1 9\na range +0 +9 1 2 1\n"
+"""A minimal contact plan in ION format."""
+
 STATIONS = "name,latitude_deg,longitude_deg,altitude_m\nTromsø,69.66,18.94,132\n"
+"""A CSV table of one ground station, whose name is not ASCII."""
 
 
 def zipped(text: str) -> bytes:
@@ -50,6 +59,7 @@ SAVED = {
     "gzip": lambda text: gzip.compress(text.encode("utf-16")),
     "zip": zipped,
 }
+"""Functions that encode a text as various programs would save it, keyed by a description."""
 
 
 def loaded(*texts: str) -> LoadedSky:
@@ -108,13 +118,14 @@ def test_satellites_without_a_number_are_told_apart() -> None:
 
 def test_the_set_of_each_instant_counts_and_no_other_enters_the_digest() -> None:
     later = replace(LOW, epoch=T0 + 6 * HOUR)
-    both, at = loaded(omm(later, LOW)), np.array([T0 - HOUR, later.epoch - 1, later.epoch])
+    both = loaded(omm(later, LOW))
+    at = np.array([T0 - HOUR, later.epoch - 1, later.epoch])
     right = np.concatenate([sgp4_states(LOW, at[:2]), sgp4_states(later, at[2:])])
     assert np.abs(both.sky.states_at(at)[0][:, 0] - right[:, :3]).max() < 1e-5
     early = both.during(T0, T0 + HOUR)
     assert early.sky.digest == loaded(omm(LOW)).sky.digest
-    assert [each.reason for each in early.refused] == ["its epoch is later"]
-    assert "no elements from before then" in both.warnings(T0 - HOUR)[-1]
+    assert [each.reason for each in early.refused] == ["its epoch is after the requested time"]
+    assert "no elements from before that time" in both.warnings(T0 - HOUR)[-1]
 
 
 def test_a_scenario_has_its_own_stations_and_names_a_bad_set(tmp_path: Path) -> None:

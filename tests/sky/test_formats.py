@@ -1,4 +1,4 @@
-"""One set of elements reads back equal from every format, and an independent reader agrees."""
+"""Tests that every format yields the same elements, and that an independent parser agrees."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from meshd.sky.timescale import parse_ccsds_time
 from protocols.errors import InputError
 
 SHARED = Path(__file__).parents[3] / "shared"
+"""The optional folder of reference data next to the checkout."""
 
 FIELDS = {
     "OBJECT_NAME": str,
@@ -43,8 +44,14 @@ FIELDS = {
     "MEAN_MOTION_DOT": float,
     "MEAN_MOTION_DDOT": float,
 }
+"""The OMM keywords of the test messages, in the order of the columns of `ROWS`."""
+
 METADATA = ("OBJECT_NAME", "OBJECT_ID")
+"""The OMM keywords that belong in a message's metadata section."""
+
 MEAN = tuple(FIELDS)[2:9]
+"""The OMM keywords that belong in a message's section of mean elements."""
+
 ROWS = (
     (
         "ISS (ZARYA)",
@@ -104,7 +111,10 @@ ROWS = (
         0.0,
     ),
 )
+"""The values of the test messages, one row per satellite."""
+
 MESSAGES: list[dict[str, Any]] = [dict(zip(FIELDS, row, strict=True)) for row in ROWS]
+"""The test messages, each as a dict from OMM keyword to value."""
 
 
 def as_json(messages: list[dict[str, Any]]) -> str:
@@ -120,7 +130,7 @@ def as_csv(messages: list[dict[str, Any]]) -> str:
 
 
 def as_kvn(messages: list[dict[str, Any]]) -> str:
-    """With units on angles, comments, and META markers in every second message."""
+    """Write messages as KVN, with units, comments, and META markers in every second message."""
     lines = []
     for number, message in enumerate(messages):
         lines += ["CCSDS_OMM_VERS = 2.0", "CREATION_DATE = 2020-065T16:00:00", "COMMENT a note", ""]
@@ -138,8 +148,10 @@ def as_xml(messages: list[dict[str, Any]]) -> str:
         omm = ET.SubElement(ndm, "omm", id="CCSDS_OMM_VERS", version="3.0")
         ET.SubElement(ET.SubElement(omm, "header"), "ORIGINATOR").text = "MESHD"
         segment = ET.SubElement(ET.SubElement(omm, "body"), "segment")
-        metadata, data = ET.SubElement(segment, "metadata"), ET.SubElement(segment, "data")
-        mean, tle = ET.SubElement(data, "meanElements"), ET.SubElement(data, "tleParameters")
+        metadata = ET.SubElement(segment, "metadata")
+        data = ET.SubElement(segment, "data")
+        mean = ET.SubElement(data, "meanElements")
+        tle = ET.SubElement(data, "tleParameters")
         for key, value in message.items():
             parent = metadata if key in METADATA else mean if key in MEAN else tle
             ET.SubElement(parent, key).text = str(value)
@@ -153,6 +165,7 @@ WRITERS = {
     "OMM in KVN": as_kvn,
     "OMM in XML": as_xml,
 }
+"""The function that writes messages in each OMM syntax, keyed by the syntax's name."""
 
 
 def test_every_format_reads_the_same_elements_back() -> None:
@@ -214,14 +227,15 @@ def test_a_tle_and_its_omm_are_the_same_orbit() -> None:
         0.0,
     )
     (omm,) = parse_catalog(as_kvn([dict(zip(FIELDS, values, strict=True))])).elements
-    from_tle, from_omm = satrec(tle), satrec(omm)
+    from_tle = satrec(tle)
+    from_omm = satrec(omm)
     assert from_omm.sgp4_tsince(1_440.0)[1] == pytest.approx(
         from_tle.sgp4_tsince(1_440.0)[1], abs=1e-4
     )
 
 
 def parse_changed(text: str, at: str, instead: str) -> tuple[Catalog, int]:
-    """The catalogue after a change to one place, and the line the change is on."""
+    """Parse `text` with `at` replaced by `instead`; return the catalogue and the changed line."""
     assert text.count(at) == 1
     return parse_catalog(text.replace(at, instead)), text[: text.index(at)].count("\n") + 1
 

@@ -1,4 +1,4 @@
-"""Frames and time systems of ephemerides, against astropy and Skyfield."""
+"""Tests conversions of reference frames and time systems against astropy and Skyfield."""
 
 from __future__ import annotations
 
@@ -29,8 +29,8 @@ def test_celestial_frames_against_astropy() -> None:
     states = sgp4_states(LOW, at)
     theirs = astropy_to("GCRF", at, states)
     positions, velocities = to_teme("GCRF", at, theirs[:, :3], theirs[:, 3:])
-    # An omitted term of nutation would cost two metres; astropy's detour over Earth rotation
-    # costs centimetres.
+    # Omitting a nutation term would cause an error of two metres. astropy converts by way of
+    # the Earth's rotation, which causes an error of centimetres.
     assert positions == pytest.approx(states[:, :3], abs=1e-3)
     assert velocities == pytest.approx(states[:, 3:], abs=2e-6)
 
@@ -59,18 +59,19 @@ def test_the_frame_of_2000_against_skyfield() -> None:
     )
     at = np.array([parse_time("2014-01-23T11:18:07Z")])
     celestial = satellite.at(scale.utc(2014, 1, 23, 11, 18, 7))
-    # The numbers of Skyfield's own documentation.
+    # These values are from Skyfield's documentation.
     assert celestial.position.km == pytest.approx(
         (-3918.87650458, -1887.64838745, 5209.08801512), abs=1e-4
     )
-    r, v = celestial.position.km, celestial.velocity.km_per_s
+    r = celestial.position.km
+    v = celestial.velocity.km_per_s
     ours = to_teme("GCRF", at, r[None], v[None])
     j2000 = ICRS_to_J2000 @ np.stack([r, v], axis=1)
     from_j2000 = to_teme("EME2000", at, j2000[None, :, 0], j2000[None, :, 1])
     raw = satellite._position_and_velocity_TEME_km(scale.utc(2014, 1, 23, 11, 18, 7))
     for converted in (ours, from_j2000):
         assert converted[0][0] == pytest.approx(raw[0], abs=1e-6)
-        # Skyfield, too, turns the velocity as it turns the position.
+        # Skyfield also applies the same rotation to velocity and position.
         assert converted[1][0] == pytest.approx(raw[1], abs=1e-8)
 
 
@@ -96,7 +97,8 @@ def test_time_systems_against_astropy(system: str) -> None:
 
 
 def test_an_orbit_is_the_same_in_every_frame_and_time_system() -> None:
-    nodes, at = grid(31), random_instants(20) // 2 + T0 // 2
+    nodes = grid(31)
+    at = random_instants(20) // 2 + T0 // 2
     states = sgp4_states(LOW, nodes)
     ahead = {"UTC": 0, "TAI": 37 * SECOND, "TT": 69_184_000_000, "GPS": 18 * SECOND}
     for system, shift in ahead.items():

@@ -1,4 +1,4 @@
-"""Hypatia's folders are read unchanged, and contradictions in them are reported."""
+"""Tests that Hypatia's folders load unchanged, and that contradictions in them are reported."""
 
 from __future__ import annotations
 
@@ -12,12 +12,13 @@ from meshd.sky.timescale import parse_time
 from protocols.errors import InputError
 
 EPOCH = parse_time("2000-01-01T00:00:00Z")
+"""The epoch of the elements that Hypatia generates."""
 
 
 def folder(
     planes: int = 3, slots: int = 4, turns: float = 14.8, name: str = "Kuiper-630"
 ) -> dict[str, str]:
-    """A folder by Hypatia's rules: half a slot of stagger, numbers to four decimals."""
+    """Return a folder's files as Hypatia writes them: half-slot stagger and four decimals."""
     lines = [f"{planes} {slots}"]
     for plane in range(planes):
         for slot in range(slots):
@@ -61,17 +62,17 @@ def test_basic_stations_take_precedence_and_isls_are_optional() -> None:
 
 
 def test_an_altitude_that_contradicts_the_mean_motion_is_reported() -> None:
-    """As in Hypatia's own Starlink: 15.19 revolutions a day are 509 km, not 550."""
+    """Hypatia's own Starlink has this error: 15.19 revolutions a day mean 509 km, not 550."""
     texts = folder(turns=15.19, name="Starlink-550")
     texts["description.txt"] = "max_isl_length_m=5016591.2330984278\n"
     doubts = sky_from_hypatia(texts).cautions
     assert len(doubts) == 2 and all("an orbit at 509 km, but" in line for line in doubts)
-    assert "one at 550 km" in doubts[0] and "'Starlink-550 0' is of one at 550 km" in doubts[1]
+    assert "one at 550 km" in doubts[0] and "'Starlink-550 0' implies one at 550 km" in doubts[1]
     assert sky_from_hypatia(folder(turns=13.66, name="Starlink-550")).cautions
 
 
 def test_shorter_lasers_and_rounded_nodes_contradict_nothing() -> None:
-    """As in folders of other constellations: their own limit, nodes to four decimals."""
+    """Folders of other constellations may set their own range limit and round their nodes."""
     texts = folder()
     texts["description.txt"] = "max_isl_length_m=1973000.0\n"
     line = texts["tles.txt"].splitlines()[6]

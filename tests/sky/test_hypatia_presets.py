@@ -1,4 +1,4 @@
-"""Hypatia's constellations: identical element text, its rules, and where they err."""
+"""Tests that the Hypatia presets reproduce its TLE text and link rules, including its errors."""
 
 from __future__ import annotations
 
@@ -22,6 +22,8 @@ from protocols.errors import NotFound
 from protocols.types import MILLISECOND, SECOND, SPEED_OF_LIGHT_KM_S
 
 SHARED = Path(__file__).parents[3] / "shared"
+"""The optional folder of reference data next to the checkout."""
+
 needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="../shared is not here")
 
 
@@ -30,7 +32,7 @@ def plan_of(sky: Sky, length_ns: int = SECOND) -> ContactPlan:
 
 
 def test_elements_are_satgenpys_text() -> None:
-    # The three lines that Hypatia's documents show, and the last digit of each is the checksum.
+    # These lines are from Hypatia's documentation. A TLE line's last digit is its checksum.
     lines = shell_tle(HYPATIA_SHELLS["kuiper_630"]).splitlines()
     assert lines[3 * 183 : 3 * 184] == [
         "Kuiper-630 183",
@@ -40,7 +42,7 @@ def test_elements_are_satgenpys_text() -> None:
 
 
 def test_the_digest_of_a_sky_is_that_of_release_0_1_0() -> None:
-    """Neighbours of different releases compare it, and so do plan files."""
+    """The digest must be stable, because nodes of different releases and plan files compare it."""
     digest = sky_from_preset("hypatia:kuiper_630").digest
     assert digest == "c0de86704307aef80c1b47b1c1c9109bdd13b134103e487574fa45b0dc4a9792"
 
@@ -94,7 +96,7 @@ def test_lasers_reach_as_far_as_in_hypatia(name: str, low_km: float, high_km: fl
 
 
 def elevations_deg(sky: Sky, plan: ContactPlan) -> np.ndarray:
-    """The elevation of every ground link at the epoch, above the true horizon."""
+    """Return the elevation above the true horizon of every ground link at the epoch."""
     rows = plan.open_rows(plan.start)
     rows = rows[plan.b[rows] >= sky.n_satellites]
     positions, _ = sky.states(plan.start)
@@ -108,7 +110,7 @@ def test_telesats_stations_see_through_the_earth_only_under_hypatias_rule() -> N
     sky = sky_from_preset("hypatia:telesat_1015")
     elevations = elevations_deg(sky, plan_of(sky))
     assert elevations.size == 5_605
-    # 65.4% and 82.3% against a sphere's horizon; the ellipsoid's makes a last digit's difference.
+    # A spherical Earth gives 65.4% and 82.3%. The ellipsoid changes only the last digit.
     assert np.mean(elevations < 0) == pytest.approx(0.654, abs=1e-3)
     assert np.mean(elevations < 10) == pytest.approx(0.823, abs=1e-3)
     assert elevations.min() == pytest.approx(-15.8, abs=0.1)
@@ -165,7 +167,7 @@ def test_places_are_found_by_hypatias_numbers_and_by_either_name() -> None:
     assert place_in(sky, "Reykjavik") == find_city("Reykjavik")
     with pytest.raises(NotFound):
         place_in(sky, "1256")
-    # Only in Hypatia's presets: elsewhere a number is no name.
+    # Node numbers are accepted as names only in Hypatia's constellations.
     with pytest.raises(NotFound):
         place_in(sky_from_preset("iridium"), "12")
 

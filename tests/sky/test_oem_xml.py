@@ -1,4 +1,4 @@
-"""OEM in XML: files of an independent writer are read, faults are refused with their line."""
+"""Tests that OEM XML from an independent writer loads, and that errors report their line."""
 
 from __future__ import annotations
 
@@ -27,14 +27,15 @@ from tests.sky.orbit_tables import (
 
 @pytest.fixture
 def notations(tmp_path: Path) -> tuple[str, str]:
-    """A message of two segments as key = value, and in XML as the oem package writes it."""
+    """Return a two-segment OEM in key = value notation, and in XML from the `oem` package."""
     oem = pytest.importorskip("oem")
     nodes = grid(31)
     halves = (nodes[:16], nodes[15:])
     parts = (
         segment("LOW", half, sgp4_states(LOW, half), "EME2000", more=LAGRANGE_9) for half in halves
     )
-    kvn, xml = tmp_path / "a.oem", tmp_path / "a.xml"
+    kvn = tmp_path / "a.oem"
+    xml = tmp_path / "a.xml"
     kvn.write_text(HEADER + "".join(parts))
     oem.OrbitEphemerisMessage.open(kvn).save_as(xml, file_format="xml")
     return kvn.read_text(), xml.read_text()
@@ -45,7 +46,8 @@ def test_both_notations_give_the_same_states(notations: tuple[str, str]) -> None
     assert format_of(xml)[0].name == "OEM in XML"
     document = read_document(Document("a.xml", xml))
     assert isinstance(document, Tabulated)
-    from_xml, from_kvn = Tables.of(document.segments), Tables.of(parse_oem(kvn).segments)
+    from_xml = Tables.of(document.segments)
+    from_kvn = Tables.of(parse_oem(kvn).segments)
     assert from_xml.names == from_kvn.names == ("LOW",)
     at = random_instants()
     at = at[at < T0 + 30 * MINUTE]

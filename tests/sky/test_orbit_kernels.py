@@ -1,4 +1,4 @@
-"""The kernels of circular orbits, against plain numpy and plain Python."""
+"""Tests the compiled kernels for circular orbits against plain NumPy and Python."""
 
 from __future__ import annotations
 
@@ -20,11 +20,13 @@ SHELLS = (
     Shell("b", 3, 7, 1200.0, 87.9, "star", 1),
     Shell("c", 2, 13, 700.0, 98.2, "delta", 1),
 )
+"""The Walker shells on which the kernels are compared with the reference."""
 
 
 def plain_states(shells: tuple[Shell, ...], instants: IntArray) -> tuple[FloatArray, FloatArray]:
-    """Each satellite on its own, from the definition of a Walker shell."""
-    positions, velocities = [], []
+    """Compute reference states one satellite at a time, from the definition of a Walker shell."""
+    positions = []
+    velocities = []
     t = (instants - WALKER_EPOCH) / 1e9
     for shell in shells:
         rates = j2_rates_rad_s(shell.altitude_km, shell.inclination_deg)
@@ -35,7 +37,8 @@ def plain_states(shells: tuple[Shell, ...], instants: IntArray) -> tuple[FloatAr
                 node = shell.raan_offset_deg + plane * shell.arc_deg / shell.planes
                 u = shell.anomaly_offset_deg + slot * 360 / shell.slots
                 u += plane * shell.phasing * 360 / shell.total
-                n, w = math.radians(node) + rates.node * t, math.radians(u) + rates.latitude * t
+                n = math.radians(node) + rates.node * t
+                w = math.radians(u) + rates.latitude * t
                 p = r * np.stack(
                     [
                         np.cos(n) * np.cos(w) - np.sin(n) * np.sin(w) * math.cos(i),
@@ -58,8 +61,9 @@ def plain_states(shells: tuple[Shell, ...], instants: IntArray) -> tuple[FloatAr
 
 def test_circular_orbits_against_their_definition() -> None:
     at = WALKER_EPOCH + np.array([-DAY, 0, 1, HOUR, 3 * DAY + 7, 30 * DAY], dtype=np.int64)
-    ours, theirs = CircularJ2.of(SHELLS).states(at), plain_states(SHELLS, at)
-    # A micrometre; the rest is the plain version's rounding of long angles.
+    ours = CircularJ2.of(SHELLS).states(at)
+    theirs = plain_states(SHELLS, at)
+    # The tolerance is a micrometre, plus the reference's rounding error for large angles.
     assert ours[0] == pytest.approx(theirs[0], abs=1e-8)
     assert ours[1] == pytest.approx(theirs[1], abs=1e-11)
 

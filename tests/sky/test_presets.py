@@ -1,4 +1,4 @@
-"""Presets: totals, altitudes, inclinations and phasing; and shells given as codes."""
+"""Tests the presets' sizes, altitudes, inclinations and phasing, and constellation codes."""
 
 from __future__ import annotations
 
@@ -29,7 +29,6 @@ from meshd.sky.walker import check_shell, closest_approach_km
 from protocols.errors import InputError, NotFound
 from protocols.types import SECOND
 
-# Satellites of each group, by its filing.
 TOTALS = {
     "starlink-gen1": 4_408,
     "starlink-gen2": 10_080,
@@ -43,8 +42,13 @@ TOTALS = {
     "starcloud": 88_000,
     "suncatcher": 81,
 }
+"""The expected number of satellites in each multi-shell preset, according to its filing."""
+
 PERIODS_S = {500: 5677.0, 550: 5739.0, 650: 5863.7, 1000: 6307.1, 1400: 6826.9, 2000: 7631.9}
+"""The expected period of a circular orbit, keyed by altitude in km."""
+
 TILTS_DEG = {340: 96.814, 500: 97.402, 650: 97.986, 1000: 99.479, 1400: 101.427, 2000: 104.890}
+"""The expected sun-synchronous inclination, keyed by altitude in km."""
 
 
 def test_every_group_has_the_total_of_its_filing() -> None:
@@ -71,7 +75,7 @@ def test_sun_synchronous_inclinations(h_km: float, i_deg: float) -> None:
 
 
 def test_shells_over_ninety_five_degrees_agree_with_their_altitude() -> None:
-    """To 0.001 degrees for our own; filings are rounded, or not Sun-synchronous (Telesat)."""
+    """Computed shells match to 0.001 degrees. Filings are rounded; Telesat's is not synchronous."""
     for name, constellation in CONSTELLATIONS.items():
         for shell in constellation.shells:
             if shell.inclination_deg > 95:
@@ -205,7 +209,7 @@ def test_invalid_ellipses_are_refused(code: str) -> None:
 
 
 def test_an_ellipse_is_highest_over_the_side_away_from_its_perigee() -> None:
-    """A Molniya-like shell: perigee in the south, apogee over the north."""
+    """A Molniya-like shell has its perigee in the south and its apogee in the north."""
     sky = sky_from_preset("D:39000/1000/270:63.4:8/2/1")
     period_s = 2 * math.pi / mean_motion_rad_s(20_000.0)
     at = WALKER_EPOCH + (np.linspace(0, period_s, 2_001) * SECOND).astype(np.int64)
@@ -215,7 +219,7 @@ def test_an_ellipse_is_highest_over_the_side_away_from_its_perigee() -> None:
     assert radius.min() == pytest.approx(EARTH_RADIUS_KM + 1_000, abs=1.0)
     top = radius[:, 0].argmax()
     assert p[top, 0, 2] / radius[top, 0] == pytest.approx(math.sin(math.radians(63.4)), abs=1e-3)
-    # Energy and angular momentum, but for J2's turning of the frame.
+    # Energy and angular momentum are conserved, apart from the precession caused by J2.
     energy = np.sum(v**2, axis=2) / 2 - MU_KM3_S2 / radius
     assert energy == pytest.approx(-MU_KM3_S2 / (2 * (EARTH_RADIUS_KM + 20_000)), rel=1e-3)
 
@@ -233,7 +237,7 @@ def test_a_round_ellipse_is_a_circle() -> None:
     ellipse = sky_from_preset("D:700/700/90:53:40/4/1/270")
     at = WALKER_EPOCH + np.array([0, 1, 30], dtype=np.int64) * DAY
     for expected, computed in zip(circle.states_at(at), ellipse.states_at(at), strict=True):
-        # The perigee turns as the anomaly does not, so only their sum is the same.
+        # Perigee and anomaly drift separately on an ellipse; their sum matches the circle's.
         assert computed == pytest.approx(expected, abs=1e-6)
 
 
@@ -246,14 +250,15 @@ def test_j2_turns_an_ellipse_as_sgp4_does() -> None:
     real = Elements("x", 1, WALKER_EPOCH, 98.0, 0.0, e, 40.0, 0.0, turns)
     at = WALKER_EPOCH + np.arange(0, 10, dtype=np.int64) * DAY // 5
     for k in range(2):
-        ours, theirs = sky_from_shells((shell,)).states_at(at), Sgp4.of([real]).states(at)
+        ours = sky_from_shells((shell,)).states_at(at)
+        theirs = Sgp4.of([real]).states(at)
         normals = [np.cross(p[:, 0], v[:, 0]) for p, v in (ours, theirs)]
         nodes = [np.unwrap(np.arctan2(n[:, 0], -n[:, 1])) for n in normals]
         drift = [math.degrees(node[-1] - node[0]) for node in nodes]
         assert drift[0] == pytest.approx(drift[1], abs=0.02), k
 
 
-# --- a million -----------------------------------------------------------------------------------
+# --- a million satellites ------------------------------------------------------------------------
 
 
 @pytest.mark.long

@@ -1,4 +1,4 @@
-"""Positions of satellites, against Vallado's vectors, Skyfield and SGP4 itself."""
+"""Tests satellite positions against Vallado's reference vectors, Skyfield and the SGP4 library."""
 
 from __future__ import annotations
 
@@ -30,11 +30,19 @@ from protocols.types import HOUR, MINUTE, SECOND
 VANGUARD = """1 00005U 58002B   00179.78495062  .00000023  00000-0  28098-4 0  4753
 2 00005  34.2682 348.7242 1859667 331.7664  19.3264 10.82419157413667
 """
+"""The TLE of Vanguard 1, as used in Vallado's verification of SGP4."""
+
 ISS = """1 25544U 98067A   14020.93268519  .00009878  00000-0  18200-3 0  5082
 2 25544  51.6498 109.4756 0003572  55.9686 274.8005 15.49815350868473
 """
+"""A TLE of the International Space Station from January 2014."""
+
 BLUFFTON = GroundStation("Bluffton", 40.8939, -83.8917)
+"""The ground station in the examples of Skyfield's documentation."""
+
 SHARED = Path(__file__).parents[3] / "shared"
+"""The optional folder of reference data next to the checkout."""
+
 needs_shared = pytest.mark.skipif(not SHARED.exists(), reason="../shared is not here")
 
 
@@ -50,7 +58,7 @@ def test_against_vallado_object_5(minutes: int, km: tuple[float, float, float]) 
     catalog = parse_tle(VANGUARD)
     at = catalog.elements[0].epoch + minutes * MINUTE
     position, velocity = sky_from_catalog(catalog).states(at)
-    # 0.1 mm is the package's own promise; an epoch in whole nanoseconds moves 7 um more.
+    # The sgp4 package promises 0.1 mm. Rounding the epoch to nanoseconds adds 7 um.
     assert position[0] == pytest.approx(km, abs=2e-7)
     if minutes == 4320:
         assert velocity[0] == pytest.approx(
@@ -118,7 +126,8 @@ def test_j2_turns_sun_synchronous_planes_once_a_year(h_km: float, i_deg: float) 
 def test_j2_drift_against_sgp4(preset: str) -> None:
     shell = PRESETS[preset]
     rates = j2_rates_rad_s(shell.altitude_km, shell.inclination_deg)
-    node_rate, latitude_rate = rates.node, rates.latitude
+    node_rate = rates.node
+    latitude_rate = rates.latitude
     turns = mean_motion_rad_s(shell.altitude_km) * 86_400 / (2 * math.pi)
     e = Elements("x", 1, WALKER_EPOCH, shell.inclination_deg, 0.0, 1e-6, 0.0, 0.0, turns)
     day = np.array([WALKER_EPOCH, WALKER_EPOCH + 24 * HOUR])
@@ -200,7 +209,8 @@ def test_a_sky_numbers_satellites_then_stations() -> None:
 
 
 def test_the_digest_covers_satellites_and_stations() -> None:
-    london, sydney = find_city("London"), find_city("Sydney")
+    london = find_city("London")
+    sydney = find_city("Sydney")
     base = sky_from_preset("iridium", [london, sydney])
     assert (
         base.digest == sky_from_preset("iridium", [london]).with_stations([london, sydney]).digest

@@ -1,4 +1,4 @@
-"""Our sky against what others have computed: Vallado's vectors for SGP4, and Skyfield's passes."""
+"""Tests propagation against published results: Vallado's SGP4 vectors and Skyfield's passes."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ Row = tuple[float, ...]
 
 
 def vallado() -> Iterator[tuple[int, str, list[Row]]]:
-    """Line, two-line set and rows (minutes, km, km/s) of every object of the verification run."""
+    """Yield the line, TLE and reference rows (minutes, km, km/s) of each verification object."""
     package = files("sgp4")
     rows: dict[int, list[list[Row]]] = {}
     for line in (package / "tcppver.out").read_text().splitlines():
@@ -35,6 +35,7 @@ def vallado() -> Iterator[tuple[int, str, list[Row]]]:
 
 
 OBJECTS = list(vallado())
+"""All objects of Vallado's SGP4 verification run."""
 
 
 def test_vallados_vectors_to_a_tenth_of_a_millimetre() -> None:
@@ -49,17 +50,17 @@ def test_vallados_vectors_to_a_tenth_of_a_millimetre() -> None:
         at = e.epoch + np.rint(minutes * 60e9).astype(np.int64)
         positions, velocities = sky_from_catalog(parse_catalog(text)).states_at(at)
         expected = np.array(rows)
-        # One object is followed for 1,280 days: minutes as a double are then 1e-8 s apart.
+        # One object runs for 1,280 days, where a float of minutes resolves only 1e-8 s.
         bound_km = 1e-7 + 1e-13 * float(np.abs(minutes).max())
         assert np.abs(positions[:, 0] - expected[:, 1:4]).max() < bound_km, f"line {line}: {text}"
         assert np.abs(velocities[:, 0] - expected[:, 4:7]).max() < 1e-9, f"line {line}: {text}"
         compared += len(rows)
-    # 28 objects, one of them twice; four are made to be wrong (under ground, false checksums).
+    # There are 28 objects, one listed twice. Four are invalid (underground, bad checksums).
     assert (len(OBJECTS), compared) == (33, 577)
 
 
 def test_vallados_invalid_sets_are_refused_with_their_code() -> None:
-    """No other set is refused: the object that occurs twice has the same elements."""
+    """No other set is rejected, because the object that is listed twice has identical elements."""
     catalog = parse_catalog((files("sgp4") / "SGP4-VER.TLE").read_text())
     assert [(r.line, r.code) for r in catalog.refused] == [
         (87, "underground"),
@@ -76,11 +77,14 @@ ISS = (
     "1 25544U 98067A   14020.93268519  .00009878  00000-0  18200-3 0  5082\n"
     "2 25544  51.6498 109.4756 0003572  55.9686 274.8005 15.49815350868473\n"
 )
+"""The TLE of the International Space Station that Skyfield's documentation uses."""
+
 PASSES = (("06:25:37", "06:26:58", "06:28:19"), ("12:54:56", "12:56:27", "12:57:58"))
+"""The times of rise, culmination and set of two passes in Skyfield's documentation."""
 
 
 def test_passes_of_the_space_station_within_a_second() -> None:
-    """Rise and set are the edges of contacts at 30 degrees, found by our root finder."""
+    """Rise and set are the start and end of contacts with a minimum elevation of 30 degrees."""
     sky = sky_from_catalog(parse_catalog(ISS), [GroundStation("Bluffton", 40.8939, -83.8917)])
     day = parse_time("2014-01-23")
     plan = build_plan(sky, LinkPolicy(isl="nearest", min_elevation_deg=30.0), day, day + 24 * HOUR)
@@ -100,7 +104,7 @@ def test_passes_of_the_space_station_within_a_second() -> None:
 
 
 def instant_of(clock: str) -> Instant:
-    """Skyfield prints whole seconds, cut or rounded: the middle of both."""
+    """Return the best estimate of a time that Skyfield truncated or rounded to seconds."""
     return parse_time(f"2014-01-23T{clock}Z")
 
 
@@ -119,7 +123,7 @@ def test_elevation_and_range_against_skyfield(hours: int) -> None:
     ray = positions[0] - positions[1]
     up = sky.zeniths(np.array([at]))[0, 0]
     range_km = float(np.linalg.norm(ray))
-    # UT1 - UTC (-0.1 s here) turns our station by 40 m.
+    # UT1 - UTC (-0.1 s here) moves our station by 40 m.
     assert range_km == pytest.approx(distance.km, abs=0.06)
     ours = np.degrees(np.arcsin(float(ray @ up) / range_km))
     assert ours == pytest.approx(elevation.degrees, abs=4e-3)

@@ -1,4 +1,4 @@
-"""Operators' files, and mixtures of tables and elements, as one constellation."""
+"""Tests loading operator ephemerides, and mixing ephemerides and elements in one constellation."""
 
 from __future__ import annotations
 
@@ -43,7 +43,8 @@ from tests.sky.orbit_tables import (
 def test_an_operators_file_is_read_in_the_frame_of_2000(covariance: bool) -> None:
     from skyfield.framelib import ICRS_to_J2000
 
-    nodes, at = grid(), random_instants()
+    nodes = grid()
+    at = random_instants()
     celestial = astropy_to("GCRF", nodes, sgp4_states(LOW, nodes))
     states = np.hstack([celestial[:, :3] @ ICRS_to_J2000.T, celestial[:, 3:] @ ICRS_to_J2000.T])
     text = operator_text(nodes, states, covariance)
@@ -83,7 +84,8 @@ def test_an_unreadable_record_is_refused_alone(old: str, new: str) -> None:
 
 
 def test_elements_and_tables_make_one_constellation() -> None:
-    nodes, at = grid(), random_instants(5)
+    nodes = grid()
+    at = random_instants(5)
     table = HEADER + segment("low", nodes, sgp4_states(LOW, nodes), more=LAGRANGE_9)
     loaded = sky_from_documents(
         [
@@ -177,7 +179,7 @@ def test_no_change_to_a_table_breaks_its_reader(operator: bool, at: int, change:
 
 
 def test_laser_links_from_tables_equal_those_from_elements() -> None:
-    """Up to the ends of the tables, though candidates are searched half a day around."""
+    """Links agree up to the tables' ends, although the search for pairs looks half a day beyond."""
     from meshd.contacts import policy_for
     from meshd.contacts.policies.fitted import BLOCK_NS, select_pairs
 

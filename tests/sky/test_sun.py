@@ -1,4 +1,4 @@
-"""The direction of the Sun, against JPL's planetary ephemeris."""
+"""Tests the direction of the Sun against JPL's planetary ephemeris."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ import pytest
 from meshd.sky.sun import sun_direction
 from meshd.sky.timescale import DAY, FloatArray, format_time, parse_time
 
-# The package's table of the Earth's rotation ages; only its planets are used here.
+# The package's Earth rotation table expires, but only its planetary ephemeris is used here.
 with warnings.catch_warnings():
     warnings.simplefilter("ignore")
     skyfield_data = pytest.importorskip("skyfield_data")
 
 
 def apparent_sun(instants: list[int]) -> FloatArray:
-    """DE421 through Skyfield, apparent place in TEME: (K, 3)."""
+    """Return the Sun's apparent direction in TEME, shape (K, 3), from DE421 through Skyfield."""
     from skyfield.api import load, load_file
     from skyfield.sgp4lib import TEME
 
@@ -31,9 +31,11 @@ def apparent_sun(instants: list[int]) -> FloatArray:
 
 
 def test_the_sun_against_de421_within_a_hundredth_of_a_degree() -> None:
-    first, last = parse_time("1990-01-01"), parse_time("2050-01-01")
+    first = parse_time("1990-01-01")
+    last = parse_time("2050-01-01")
     instants = np.linspace(first, last, 2_503).astype(np.int64)
-    ours, theirs = sun_direction(instants), apparent_sun(instants.tolist())
+    ours = sun_direction(instants)
+    theirs = apparent_sun(instants.tolist())
     errors_deg = np.degrees(2 * np.arcsin(np.linalg.norm(ours - theirs, axis=1) / 2))
     worst = int(errors_deg.argmax())
     assert errors_deg[worst] < 0.01, format_time(int(instants[worst]))

@@ -1,4 +1,4 @@
-"""Tables of states: read from OEM and interpolated to the ends of their spans."""
+"""Tests that ephemeris tables are read from OEM and interpolated over their whole span."""
 
 from __future__ import annotations
 
@@ -40,7 +40,8 @@ from tests.sky.orbit_tables import (
 def test_interpolation_of_tabulated_sgp4_equals_sgp4(
     more: str, position_km: float, velocity_km_s: float
 ) -> None:
-    at, nodes = random_instants(), grid()
+    at = random_instants()
+    nodes = grid()
     parts = (segment(e.name, nodes, sgp4_states(e, nodes), more=more) for e in (LOW, HIGH))
     text = HEADER + "".join(parts)
     assert format_of(text)[0].name == "OEM"
@@ -54,7 +55,7 @@ def test_interpolation_of_tabulated_sgp4_equals_sgp4(
 
 @pytest.mark.parametrize(("hours", "rel"), [(1, 0.02), (3, 2e-4), (24, 2e-5)])
 def test_mean_motion_of_a_table_is_that_of_its_elements(hours: int, rel: float) -> None:
-    """Precise enough to tell neighbours that drift apart by 20 km an hour (8e-4) from others."""
+    """The estimate must resolve neighbours that drift apart by 20 km an hour (8e-4 relative)."""
     nodes = grid(60 * hours + 1)
     elements = (LOW, HIGH, Elements("ROUND", 3, T0, 70.0, 1.0, 1e-4, 5.0, 9.0, 15.2))
     text = HEADER + "".join(segment(e.name, nodes, sgp4_states(e, nodes)) for e in elements)
@@ -76,9 +77,9 @@ def test_interpolation_agrees_with_the_oem_package(
     path = tmp_path / "one.oem"
     path.write_text(HEADER + segment("LOW", nodes, sgp4_states(LOW, nodes), "EME2000", more=more))
     theirs = oem.OrbitEphemerisMessage.open(path)
-    text = path.read_text().replace("EME2000", "TEME")  # numbers only: no turning
+    text = path.read_text().replace("EME2000", "TEME")  # avoid any frame conversion
     tables = Tables.of(parse_oem(text).segments)
-    # The middle of the table: at its ends implementations choose different windows.
+    # Compare in the middle, because implementations choose different windows near the ends.
     at = T0 + np.array([9 * MINUTE + 7 * SECOND, 10 * MINUTE + 31 * SECOND], dtype=np.int64)
     positions, velocities = tables.states(at)
     worst = 0.0
@@ -86,12 +87,12 @@ def test_interpolation_agrees_with_the_oem_package(
         state = theirs(Time(ccsds(instant), scale="utc"))
         worst = max(worst, float(np.abs(positions[k, 0] - state.position).max()))
         assert velocities[k, 0] == pytest.approx(state.velocity, abs=2e-5)
-    # Its windows may be one node off ours, which matters at a low degree.
+    # The other library's window may be shifted by one state, which matters at a low degree.
     assert worst < {3: 5e-3, 5: 5e-4, 7: 1e-5, 8: 1e-4}[degree]
 
 
 def test_kernels_against_numpy_polynomials() -> None:
-    """A polynomial of that degree is reproduced exactly, wherever the instant lies."""
+    """Interpolation reproduces a polynomial of its own degree exactly, at any instant."""
     rng = np.random.default_rng(3)
     x = np.array([-95.0, -32.0, 28.0, 91.0])
     for degree, kernel in ((3, lagrange), (7, hermite)):
@@ -99,7 +100,8 @@ def test_kernels_against_numpy_polynomials() -> None:
         p = np.stack([np.polynomial.polynomial.polyval(x, column) for column in shape.T], axis=1)
         slope = np.polynomial.polynomial.polyder(shape)
         v = np.stack([np.polynomial.polynomial.polyval(x, column) for column in slope.T], axis=1)
-        position, velocity = np.empty(3), np.empty(3)
+        position = np.empty(3)
+        velocity = np.empty(3)
         kernel(x, np.hstack([p, v]), position, velocity)
         assert position == pytest.approx(shape[0], abs=1e-12)
         assert velocity == pytest.approx(shape[1], abs=1e-12)
@@ -123,8 +125,9 @@ def test_outside_its_span_a_table_has_no_state() -> None:
 
 
 def test_interpolation_does_not_cross_a_manoeuvre() -> None:
-    """Two segments of one satellite disagree: where they overlap, the later is used."""
-    early, late = grid(11), grid(11, start=T0 + 10 * MINUTE)
+    """If two segments of a satellite overlap and disagree, the later one is used."""
+    early = grid(11)
+    late = grid(11, start=T0 + 10 * MINUTE)
     text = HEADER + segment("LOW", early, sgp4_states(LOW, early), more=LAGRANGE_9)
     text += segment("LOW", late, sgp4_states(HIGH, late), more=LAGRANGE_9)
     tables = Tables.of(parse_oem(text).segments[::-1])
@@ -217,7 +220,7 @@ def test_beyond_its_ends_a_table_is_extended_for_the_choice_of_links() -> None:
         at = np.array([T0 + hours * HOUR])
         positions, velocities = tables.orbits(at)
         for site, (e, bound_km) in enumerate(((LOW, 60.0), (HIGH, 250.0))):
-            # Half a day extrapolated with J2 alone, and an ellipse as a circle.
+            # The extrapolation covers half a day with J2 alone, and treats an ellipse as a circle.
             real = sgp4_states(e, at)[0]
             assert np.linalg.norm(positions[0, site] - real[:3]) < bound_km
             assert np.linalg.norm(velocities[0, site] - real[3:]) < bound_km * 1.2e-3

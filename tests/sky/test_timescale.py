@@ -1,4 +1,4 @@
-"""Instants, Julian dates and times as text."""
+"""Tests Julian dates, sidereal time, and the parsing and formatting of times."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ from protocols.errors import InputError
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 
 INSTANTS = st.integers(min_value=-(10**18), max_value=4 * 10**18)
+"""A Hypothesis strategy for instants from 1938 to 2096."""
 
 
 @given(INSTANTS)

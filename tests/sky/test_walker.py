@@ -1,4 +1,4 @@
-"""Walker presets, the IETF's constellation code, and city names."""
+"""Tests Walker presets, the IETF constellation code, and the lookup of city names."""
 
 from __future__ import annotations
 
@@ -24,7 +24,6 @@ from meshd.sky.propagate import EARTH_RADIUS_KM, mean_motion_rad_s
 from meshd.sky.walker import check_shell
 from protocols.errors import InputError, NotFound
 
-# Planes, satellites per plane, and mean motion where a source gives it.
 TABLE = {
     "iridium": (6, 11, None),
     "starlink-1": (72, 22, 15.05),
@@ -47,6 +46,7 @@ TABLE = {
     "oneweb-2-3": (32, 72, None),
     "starlink-2019": (24, 66, None),
 }
+"""Each preset's expected planes, satellites per plane, and published mean motion, if any."""
 
 
 def test_no_preset_has_its_planes_transposed() -> None:
@@ -170,10 +170,10 @@ def test_an_unknown_city_offers_the_nearest() -> None:
 
 
 @given(st.one_of(st.text(), st.text(st.characters(codec="ascii"))))
-@example("㏗")  # capitals only when taken apart
+@example("㏗")  # has capitals only after Unicode decomposition
 def test_a_folded_name_is_words_joined_by_hyphens_and_stays_so(name: str) -> None:
     folded = fold(name)
     assert fold(folded) == folded == folded.casefold()
     assert folded == "-".join(folded.split("-")) and not folded.startswith("-")
-    # A dropped accent takes the other branch with the same name.
+    # A leading accent forces the non-ASCII code path, and is then removed.
     assert fold(f"\u0301{name}") == folded

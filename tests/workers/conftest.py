@@ -1,4 +1,4 @@
-"""A pool of one real worker, and an executor over it."""
+"""Fixtures that provide a pool with one real worker process, and an executor that uses it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An executor over real worker processes and a blob store, for tests."""
+"""A test harness that runs shards in real worker processes, with a real blob store."""
 
 from __future__ import annotations
 
@@ -17,10 +17,11 @@ from protocols.types import SECOND
 from tests import patience
 
 MB = 1_000_000
+"""The number of bytes in a decimal megabyte."""
 
 
 class ExecutorHarness:
-    """An executor over a blob store, and the events that it posted."""
+    """A `ShardExecutor` with its blob store, which records the events that it posts."""
 
     def __init__(self, pool: WorkerPool, folder: Path, **options: Any) -> None:
         self.pool = pool

@@ -1,4 +1,4 @@
-"""Arrays in and out of files: nothing unpickled, equal arrays give equal bytes."""
+"""Tests that array files are read without unpickling and are written deterministically."""
 
 from __future__ import annotations
 
@@ -42,7 +42,8 @@ def test_written_arrays_can_be_read(path: Path) -> None:
 
 
 def test_equal_arrays_give_equal_bytes(tmp_path: Path) -> None:
-    first, second = tmp_path / "one", tmp_path / "other"
+    first = tmp_path / "one"
+    second = tmp_path / "other"
     grid = np.arange(12, dtype=">f4").reshape(3, 4)
     arrays.write(first, {"x": grid})
     arrays.write(second, {"x": np.asfortranarray(grid.astype("<f4"))})
@@ -57,6 +58,8 @@ def test_one_array_has_no_name(path: Path) -> None:
 
 
 class Bomb:
+    """An object that fails the test if it is ever unpickled."""
+
     def __reduce__(self) -> tuple[Any, ...]:
         return (pytest.fail, ("it was unpickled",))
 

@@ -1,4 +1,4 @@
-"""Messages between the pool and a worker arrive whole, however the pipe cuts them."""
+"""Tests that messages between the pool and a worker arrive intact, however they are split."""
 
 from __future__ import annotations
 
@@ -19,10 +19,12 @@ from protocols.errors import MeshError
 from protocols.types import SECOND
 
 ANSWERS = [ShardFinished("a", "ok", output_bytes=3), ShardFinished("b", "crashed", "why")]
+"""Two sample replies from a worker: a success and a failure."""
 
 
 def test_each_answer_is_read_when_its_last_byte_arrives() -> None:
-    received, answers = bytearray(), []
+    received = bytearray()
+    answers = []
     for byte in b"".join(map(encode_message, ANSWERS)):
         received.append(byte)
         answer = take_answer(received)

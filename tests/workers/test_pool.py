@@ -1,4 +1,4 @@
-"""Real workers, real limits: each run ends in exactly one ShardFinished with its outcome."""
+"""Tests limits with real workers: each run must end in exactly one correct `ShardFinished`."""
 
 from __future__ import annotations
 
@@ -38,14 +38,20 @@ def model_of(*nodes: Any, x: Any, y: Any = None, initializers: Any = ()) -> byte
 
 
 FLOATS = helper.make_tensor_value_info("x", TensorProto.FLOAT, ["N"])
+"""The ONNX declaration of an input `x` that is a vector of floats."""
+
 SHAPE = helper.make_tensor_value_info("x", TensorProto.INT64, ["N"])
+"""The ONNX declaration of an input `x` that is a vector of integers, used as a shape."""
+
 NEGATE = model_of(helper.make_node("Neg", ["x"], ["y"]), x=FLOATS)
+"""An ONNX model that negates its input."""
+
 FILL = model_of(helper.make_node("ConstantOfShape", ["x"], ["y"]), x=SHAPE)
-"""As many zeros as its input says, to reach limits of memory, output and time."""
+"""An ONNX model that outputs zeros in the shape given as input, used to exceed limits."""
 
 
 def loop_model() -> bytes:
-    """Counts to x one by one: endless, for a large x."""
+    """Return an ONNX model that counts to `x`, so a large `x` makes it run almost forever."""
     body = helper.make_graph(
         [
             helper.make_node("Identity", ["more"], ["more_out"]),
@@ -70,7 +76,7 @@ def loop_model() -> bytes:
 
 
 def worker_processes() -> list[psutil.Process]:
-    """Those of the pool: tests before this one may have left others, such as a fork server."""
+    """Return the pool's worker processes, ignoring others that earlier tests may have left."""
     children = psutil.Process().children()
     return [child for child in children if "meshd.workers.child.main" in child.cmdline()]
 
@@ -158,7 +164,8 @@ async def test_a_missing_blob_fails_the_run(harness: ExecutorHarness) -> None:
 
 
 async def test_an_endless_model_is_killed_at_its_wall_limit(harness: ExecutorHarness) -> None:
-    model, data = harness.blobs.put(loop_model()), harness.blobs.put(npy(np.int64(2**50)))
+    model = harness.blobs.put(loop_model())
+    data = harness.blobs.put(npy(np.int64(2**50)))
     await harness.pool.start_all()
     begun = trio.current_time()
     finished = await harness.outcome(model=model, inputs=(data,), wall_ns=SECOND // 2)
@@ -171,7 +178,8 @@ async def test_an_endless_model_is_killed_at_its_wall_limit(harness: ExecutorHar
 async def test_a_shard_of_a_hot_node_is_paused_between_periods_of_work(
     harness: ExecutorHarness,
 ) -> None:
-    model, data = harness.blobs.put(loop_model()), harness.blobs.put(npy(np.int64(2**50)))
+    model = harness.blobs.put(loop_model())
+    data = harness.blobs.put(npy(np.int64(2**50)))
     run = harness.order(model=model, inputs=(data,), speed=0.4)
     await harness.pool.start_all()
     (worker,) = harness.pool._workers
@@ -188,7 +196,8 @@ async def test_a_shard_of_a_hot_node_is_paused_between_periods_of_work(
 async def test_a_running_shard_is_stopped_and_a_waiting_one_removed(
     harness: ExecutorHarness,
 ) -> None:
-    model, data = harness.blobs.put(loop_model()), harness.blobs.put(npy(np.int64(2**50)))
+    model = harness.blobs.put(loop_model())
+    data = harness.blobs.put(npy(np.int64(2**50)))
     running, waiting = (harness.order(model=model, inputs=(data,)) for _ in range(2))
     await harness.pool.start_all()
     await trio.sleep(0.2)
@@ -204,7 +213,8 @@ async def test_a_running_shard_is_stopped_and_a_waiting_one_removed(
 
 
 async def test_a_crash_is_reported_and_the_worker_replaced(harness: ExecutorHarness) -> None:
-    model, data = harness.blobs.put(loop_model()), harness.blobs.put(npy(np.int64(2**50)))
+    model = harness.blobs.put(loop_model())
+    data = harness.blobs.put(npy(np.int64(2**50)))
     await harness.pool.start_all()
     run = harness.order(model=model, inputs=(data,))
     await trio.sleep(0.2)
@@ -308,7 +318,7 @@ async def test_a_command_takes_no_more_memory_than_allowed(harness: ExecutorHarn
     assert finished.code == "command-failed"
     hint = "(it may have hit memory_mb = 244)"  # 256 million bytes
     assert finished.message.endswith(f"MemoryError {hint}")
-    # Shared memory is not counted by RLIMIT_DATA: the pool's watch sees it.
+    # Shared memory is not counted by RLIMIT_DATA: only the pool's check catches it.
     shared = (
         "import mmap, time; x = mmap.mmap(-1, 600 << 20)\n"
         "for n in range(0, 600 << 20, 4096): x[n] = 1\n"
@@ -326,7 +336,7 @@ async def test_blobs_stay_while_they_are_used(harness: ExecutorHarness) -> None:
     await harness.pool.start_all()
     await trio.sleep(0.2)
     harness.blobs.release(source)
-    harness.blobs.put(bytes(199_999_900))  # fits beside it, and leaves no room
+    harness.blobs.put(bytes(199_999_900))  # fills the rest of the store
     assert harness.blobs.has(source)
     assert (await harness.answer(run)).code == "store-full"
 
@@ -375,7 +385,7 @@ async def test_a_worker_that_cannot_start_is_reported(
 async def test_a_machine_out_of_files_fails_a_shard_and_not_the_daemon(
     harness: ExecutorHarness,
 ) -> None:
-    """psutil opens a file to read a worker's memory; when it cannot, the other workers go on."""
+    """If psutil cannot open the file with a worker's memory use, the other workers continue."""
     work = {
         "model": harness.blobs.put(NEGATE),
         "inputs": (harness.blobs.put(npy(np.ones(3, "f4"))),),

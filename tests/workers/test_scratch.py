@@ -1,4 +1,4 @@
-"""The scratch folder of a killed process is removed by the next process, and no other folder is."""
+"""Tests that a killed process's scratch folder is removed later, and that no other folder is."""
 
 from __future__ import annotations
 
@@ -19,6 +19,7 @@ with scratch_folder("work", Path(sys.argv[1])) as folder:
     print(folder, flush=True)
     sys.stdin.read()
 """
+"""A script that creates a scratch folder, prints its path and holds it until stdin closes."""
 
 
 def age(folder: Path) -> None:

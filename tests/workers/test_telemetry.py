@@ -1,4 +1,4 @@
-"""No process of meshd loads a dependency with its telemetry turned on."""
+"""Tests that no meshd process loads a dependency with its telemetry turned on."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ class Spy:
 
 sys.meta_path.insert(0, Spy())
 """
-"""Prints a variable at the moment when a library is about to be imported, and exits."""
+"""A script that prints an environment variable just before a library is imported, and exits."""
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Real WebAssembly in real workers: the inputs, results and limits of a module."""
+"""Tests the inputs, results and limits of WebAssembly modules that run in real workers."""
 
 from __future__ import annotations
 
@@ -14,13 +14,23 @@ from protocols.types import SECOND
 from tests import patience
 
 WASI = '(import "wasi_snapshot_preview1" "{}" (func ${} {}))'
-READ = WASI.format("fd_read", "read", "(param i32 i32 i32 i32) (result i32)")
-WRITE = WASI.format("fd_write", "write", "(param i32 i32 i32 i32) (result i32)")
-EXIT = WASI.format("proc_exit", "exit", "(param i32)")
-OPEN = WASI.format("path_open", "open", "(param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)")
-ARGS = WASI.format("args_get", "args", "(param i32 i32) (result i32)")
+"""A WAT template that imports a WASI function, given its name, local name and signature."""
 
-# Buffers at 1,024; the vector of one buffer at 0, the number of bytes at 8, a new descriptor at 12.
+READ = WASI.format("fd_read", "read", "(param i32 i32 i32 i32) (result i32)")
+"""The WAT import of WASI's `fd_read`."""
+
+WRITE = WASI.format("fd_write", "write", "(param i32 i32 i32 i32) (result i32)")
+"""The WAT import of WASI's `fd_write`."""
+
+EXIT = WASI.format("proc_exit", "exit", "(param i32)")
+"""The WAT import of WASI's `proc_exit`."""
+
+OPEN = WASI.format("path_open", "open", "(param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)")
+"""The WAT import of WASI's `path_open`."""
+
+ARGS = WASI.format("args_get", "args", "(param i32 i32) (result i32)")
+"""The WAT import of WASI's `args_get`."""
+
 BASE = """
 (module {imports} (memory (export "memory") 2)
   (func $copy (param $from i32) (param $to i32)
@@ -35,6 +45,11 @@ BASE = """
   {data}
   (func (export "_start") {start}))
 """
+"""A WAT module template with a function `$copy` that copies one file descriptor to another.
+
+Its memory has an iovec at offset 0, a byte count at 8, a new descriptor at 12, and the buffer at
+1,024.
+"""
 
 
 def program(start: str, data: str = "", imports: str = READ + WRITE) -> bytes:
@@ -46,12 +61,20 @@ def bare(start: str, more: str = "") -> bytes:
 
 
 CAT = program("(call $copy (i32.const 0) (i32.const 1))")
+"""A WebAssembly module that copies stdin to stdout."""
+
 MEMORY = '(memory (export "memory") 1)'
+"""The WAT declaration of an exported memory of one page."""
+
 SPIN = bare("(loop $on (br $on))")
+"""A WebAssembly module that loops forever."""
 
 
 def open_call(folder: int, path: str, *, write: bool) -> tuple[str, str]:
-    """WAT that opens a file below a preopened folder, its descriptor at 12; its name as data."""
+    """Return WAT that opens a file in a preopened folder, and the data segment with its name.
+
+    The new file descriptor is stored at offset 12.
+    """
     name = f'(data (i32.const 512) "{path}")'
     rights, flags = ("64", "1") if write else ("2", "0")
     call = (
@@ -164,7 +187,7 @@ async def test_a_module_that_breaks_a_limit_ends_with_a_code(
     pid = psutil.Process(worker._process.pid) if worker.alive else None
     assert output_of(harness, await run(harness, CAT, b"and goes on")) == b"and goes on"
     if code not in ("memory-limit", "crashed"):
-        assert pid == psutil.Process(worker._process.pid)  # the same worker, its modules warm
+        assert pid == psutil.Process(worker._process.pid)  # the worker and its cache survived
 
 
 async def test_fuel_is_counted_the_same_in_every_run(harness: ExecutorHarness) -> None:
@@ -223,4 +246,4 @@ async def test_standard_error_is_passed_on_at_once_and_up_to_a_limit(
     assert 60_000 < len(text) <= STDERR_BYTES_MAX and text.endswith("not passed on]\n")
     harness.logged.clear()
     await harness.command("true")
-    assert harness.logged == []  # and nothing of the run before
+    assert harness.logged == []  # the previous run's stderr is not repeated

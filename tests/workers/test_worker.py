@@ -1,4 +1,4 @@
-"""The worker process by itself: its imports, its messages, and its end."""
+"""Tests a worker process without the pool: its imports, its messages and how it exits."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from pathlib import Path
 from tests import patience
 
 WORKER = [sys.executable, "-P", "-m", "meshd.workers.child.main"]
+"""The command line that starts a worker process."""
 
 
 def test_a_worker_imports_no_network_and_no_keys() -> None:

@@ -1,4 +1,4 @@
-"""One file a format of elements and ephemerides, each with its reader.
+"""Parsers for orbital elements and ephemerides, with one module per file format.
 
-Start with `detect.py`, which recognises a file's format and calls its reader.
+Start with `detect.py`, which recognises a file's format and calls the right parser.
 """

@@ -1,7 +1,8 @@
-"""The IETF's constellation code, read and written: shells in one line.
+"""Parses and writes constellation codes, which describe Walker shells in one line of text.
 
-draft-piraux-space-constellation-code-03, with what Tim van der Lee's ConstellationCode, its
-origin, adds: an offset of nodes, ellipses, and the anomaly after a slash.
+The syntax is that of the IETF draft draft-piraux-space-constellation-code-03. It includes three
+additions from Tim van der Lee's ConstellationCode, on which the draft is based: a RAAN offset,
+elliptical orbits, and an anomaly offset written after a slash.
 """
 
 from __future__ import annotations
@@ -12,19 +13,26 @@ from meshd.sky.walker import Shell, check_shell
 from protocols.errors import InputError
 
 SHELLS_MAX = 4_096
+"""Maximum number of shells in one constellation code."""
 
 _CODE = re.compile(
     r"(?P<pattern>[DS])(?:/(?P<raan>[^:/]+))?:(?P<orbit>[^:]+):(?P<inclination>[^:]+)"
     r":(?P<total>\d+)/(?P<planes>\d+)/(?P<phasing>\d+)(?:[/:](?P<anomaly>[^/:]+))?",
     re.ASCII | re.IGNORECASE,
 )
+"""Pattern of one shell in a constellation code, such as `D:550:53:1584/72/39`."""
 
 
 def parse_code(code: str) -> tuple[Shell, ...]:
-    """The shells of a constellation code, joined by `+`; satellites are named s1, s2...
+    """Parse a constellation code, such as `D:550:53:1584/72/39`, into Walker shells.
 
-    `D` or `S`[`/raan`] `:` altitude km `:` inclination `:` T/P/F[`:anomaly`]. For an ellipse the
-    altitude is apogee/perigee/argument of perigee. Raises InputError "bad-code" or "bad-shell".
+    Each shell is `PATTERN[/RAAN]:ALTITUDE:INCLINATION:T/P/F[:ANOMALY]`, where PATTERN is `D`
+    (delta) or `S` (star), and T/P/F are total satellites, planes and phasing. ALTITUDE is in km, or
+    is apogee/perigee/argument of perigee for an ellipse. Several shells are joined by `+` and are
+    named `s1`, `s2` and so on. A single shell is named `s`.
+
+    Raises:
+        InputError: "bad-code" for invalid syntax, or "bad-shell" for a value out of range.
     """
     shells = []
     parts = code.strip().split("+")
@@ -72,11 +80,11 @@ def _number(text: str) -> float:
     try:
         return float(text)
     except ValueError:
-        raise InputError("bad-code", f"{text!r} is no number") from None
+        raise InputError("bad-code", f"{text!r} is not a number") from None
 
 
 def code_of(shell: Shell) -> str:
-    """The constellation code of a shell; `parse_code` reads it back."""
+    """Return a shell's constellation code, in the form that `parse_code` reads."""
     raan = f"/{shell.raan_offset_deg!r}" if shell.raan_offset_deg else ""
     anomaly = f":{shell.anomaly_offset_deg!r}" if shell.anomaly_offset_deg else ""
     letter = "D" if shell.pattern == "delta" else "S"

@@ -1,4 +1,4 @@
-"""Recognises the format of a text of elements or states, and calls its reader."""
+"""Detects the format of a file of orbital elements or ephemerides, and calls its parser."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from meshd.sky.tables import Tabulated
 from protocols.errors import InputError
 
 HEAD_CHARS = 65_536
-"""The part of a text by which its format is recognised."""
+"""Number of characters at the start of a file that are searched to detect its format."""
 
 Content: TypeAlias = Catalog | Tabulated
 Reader: TypeAlias = Callable[[Document], Content]
@@ -31,10 +31,11 @@ Reader: TypeAlias = Callable[[Document], Content]
 
 @dataclass(frozen=True, slots=True)
 class Format:
-    """A format for orbits: how its first telling line begins, and its reader."""
+    """A file format for orbital data, with the pattern that identifies it and its parser."""
 
     name: str
     begins: re.Pattern[str]
+    """Pattern that matches at the start of a line that is characteristic of this format."""
     read: Reader
 
 
@@ -43,14 +44,20 @@ def _elements(parse: Callable[[str], Catalog]) -> Reader:
 
 
 _CSV = r'(?=.*[,;|\t])(.*[,;|\t])?[ "]*(MEAN[_ ]MOTION|(TLE_?)?(LINE_?|TLE)1)[ "]*([,;|\t]|$)'
+"""Pattern of a CSV header with a column for mean motion or for the first line of a TLE."""
+
 _KVN = r"(CCSDS_OMM_VERS|OBJECT_NAME|OBJECT_ID|EPOCH|MEAN_MOTION|NORAD_CAT_ID) *="
+"""Pattern of a line that starts with an OMM keyword in key = value notation (KVN)."""
 
 _JSON = Format(
     "OMM in JSON",
     re.compile(r'\[\s*([\[\]{"]|\d+\s*[,\]]|\Z)|\{\s*(["}]|\Z)'),
     _elements(parse_omm_json),
 )
+"""The format of orbit mean-elements messages (OMM) in JSON."""
+
 _TLE = Format("TLE", re.compile(r'"?[12][ \t]+[0-9A-Z]?\d{1,4}[UCS ]'), _elements(parse_tle))
+"""The format of two-line element sets (TLE)."""
 
 FORMATS: tuple[Format, ...] = (
     _TLE,
@@ -70,12 +77,14 @@ FORMATS: tuple[Format, ...] = (
         lambda d: parse_operator(d.text, d.file),
     ),
 )
+"""All supported file formats, in the order in which they are tried on each line."""
 
 
 def format_of(text: str) -> tuple[Format, int]:
-    """The format of the first line that tells one, and the number of lines above it.
+    """Return the format of the first recognisable line, and the number of lines above it.
 
-    Raises InputError "empty-catalog".
+    Raises:
+        InputError: "empty-catalog" if no format is recognised.
     """
     head = plain_blanks(text[:HEAD_CHARS])
     for line in () if is_web_page(head) else re.finditer(r"^[ \t]*(?=\S)", head, re.MULTILINE):
@@ -89,22 +98,27 @@ def format_of(text: str) -> tuple[Format, int]:
 
 
 def read_document(document: Document) -> Content:
-    """The content of a document in one of FORMATS; raises what that reader raises."""
+    """Detect a document's format and parse it into a catalogue or ephemeris segments.
+
+    Raises:
+        InputError: "empty-catalog" if the format is not recognised, or the parser's error.
+    """
     format, above = format_of(document.text)
     text = document.text
-    if above and format.name not in ("TLE", "OMM in KVN"):  # names and keywords may stand there
+    if above and format.name not in ("TLE", "OMM in KVN"):  # these may have data above the match
         text = "\n" * above + text.split("\n", above)[-1]
     text = plain_blanks_outside_quotes(text) if format is _JSON else plain_blanks(text)
     return format.read(document._replace(text=text))
 
 
 def parse_catalog(text: str) -> Catalog:
-    """The catalogue of a text of elements.
+    """Parse a text of orbital elements, in any supported format, into a catalogue.
 
-    Raises what its format's reader raises (InputError "empty-catalog", "bad-json" and such), and
-    "not-elements" for a table of states.
+    Raises:
+        InputError: "not-elements" if the text is an ephemeris, or the parser's error, such as
+            "empty-catalog" or "bad-json".
     """
     content = read_document(Document("", text))
     if isinstance(content, Tabulated):
-        raise InputError("not-elements", "this is a table of states, which has no mean elements")
+        raise InputError("not-elements", "this is an ephemeris, which has no mean elements")
     return content

@@ -1,8 +1,9 @@
-"""Hypatia's folders as a sky: satellites, ground stations, and the links it was given.
+"""Parses a constellation folder of the Hypatia simulator: satellites, stations and links.
 
-The files are satgenpy's: `tles.txt` opens with the numbers of planes and of satellites in each;
-`isls.txt` has one pair of satellites a line; `ground_stations.basic.txt`, or without `.basic`
-(extended), has one station a line. What links and routes mean there is for others to know.
+The files are those of Hypatia's generator, satgenpy. `tles.txt` starts with the number of planes
+and the number of satellites per plane. `isls.txt` has one pair of linked satellites per line.
+`ground_stations.basic.txt`, or its extended form `ground_stations.txt`, has one station per line.
+This module only reads the files; other packages compute links and routes from them.
 """
 
 from __future__ import annotations
@@ -26,27 +27,43 @@ from protocols.errors import InputError
 T = TypeVar("T")
 
 SATELLITES = "tles.txt"
+"""Name of the file in a Hypatia folder that holds the satellites' TLEs."""
+
 LINKS = "isls.txt"
+"""Name of the file in a Hypatia folder that lists the inter-satellite links."""
+
 STATIONS = ("ground_stations.basic.txt", "ground_stations.txt")
+"""Names of the ground station file in a Hypatia folder, in order of preference."""
+
 _RADIUS_KM = 6_378.135
-"""WGS-72, as in Hypatia."""
+"""The Earth's equatorial radius in WGS-72, which Hypatia uses."""
 
 _ALTITUDES_APART_KM = 20.0
+"""Difference between a stated altitude and the orbit's altitude that causes a warning."""
 
 _NODES_APART_DEG = 0.1
-"""Elements have four decimals, and neighbouring planes are further apart."""
+"""Difference in ascending node below which two satellites count as being in one plane.
+
+It is larger than the rounding of elements (four decimals) and smaller than the plane spacing.
+"""
 
 LIMITS = "description.txt"
+"""Name of the file in a Hypatia folder that gives the maximum link lengths."""
+
 _LIMIT_KEYS = ("max_gsl_length_m", "max_isl_length_m")
+"""Keys in `description.txt` for the maximum ground and laser link lengths, in metres."""
+
 FILES = (SATELLITES, LINKS, *STATIONS, LIMITS)
+"""Names of all files that are read from a Hypatia folder."""
 
 
 @dataclass(frozen=True, slots=True)
 class FixedLinks:
-    """Links that come with a sky instead of a rule: these pairs of satellites and no others.
+    """An explicit list of laser links that comes with a constellation, and its link limits.
 
-    Ground links are as long as `ground_range_max_km` allows, whatever the horizon, or where that
-    is None as `min_elevation_deg` does.
+    Only the satellites in `pairs` link to each other. If `ground_range_max_km` is set, it is the
+    only limit on ground links, even below the horizon. Otherwise `min_elevation_deg` applies. The
+    fields enter the constellation's digest, so their names and order must not change.
     """
 
     planes: int
@@ -59,10 +76,8 @@ class FixedLinks:
 
 @dataclass(frozen=True, slots=True)
 class HypatiaFolder:
-    """A folder as it stands: node numbers are satellites in order, then stations in order.
-
-    `isls` are pairs of satellites; `limits` are description.txt's lengths in metres, such as
-    `max_gsl_length_m`. `min_elevation_deg` is ours: it holds where that limit is not given.
+    """The parsed contents of a Hypatia folder. Nodes are numbered satellites first, then
+    stations.
     """
 
     catalog: Catalog
@@ -70,12 +85,15 @@ class HypatiaFolder:
     slots: int
     stations: tuple[GroundStation, ...] = ()
     isls: tuple[tuple[int, int], ...] = ()
+    """The inter-satellite links, as pairs of satellite numbers."""
     limits: tuple[tuple[str, float], ...] = ()
+    """The entries of `description.txt`, such as `max_gsl_length_m`, as (key, metres)."""
     min_elevation_deg: float = 25.0
+    """The elevation limit used if `max_gsl_length_m` is absent; it is not read from the folder."""
 
     @property
     def wiring(self) -> FixedLinks:
-        """The links it prescribes."""
+        """The laser links and link limits that the folder prescribes, with lengths in km."""
         limits = dict(self.limits)
         return FixedLinks(
             planes=self.planes,
@@ -92,10 +110,13 @@ def _km(length_m: float | None) -> float | None:
 
 
 def read_folder(texts: Mapping[str, str]) -> HypatiaFolder:
-    """The folder whose files have these texts, by file name; all but tles.txt may be missing.
+    """Parse a Hypatia folder, given as texts by file name. Only `tles.txt` is required.
 
-    Raises InputError "bad-hypatia" with file and line: numbers are places here, so a satellite
-    that is refused would move all that follow.
+    An invalid satellite is fatal rather than skipped, because satellites are numbered by position
+    and all later numbers would shift.
+
+    Raises:
+        InputError: "bad-hypatia", with the file and line.
     """
     texts = {name: plain_blanks(text) for name, text in texts.items()}
     planes, slots, catalog = _satellites(texts[SATELLITES])
@@ -112,7 +133,7 @@ def read_folder(texts: Mapping[str, str]) -> HypatiaFolder:
 
 
 def consistency_warnings(folder: HypatiaFolder) -> list[str]:
-    """Contradictions within a folder, a line each: altitudes, planes and satellites."""
+    """Return a warning for each contradiction in a folder's altitudes or plane counts."""
     first = folder.catalog.elements[0]
     flown_km = _altitude_km(first)
     shell = Shell(
@@ -126,26 +147,27 @@ def consistency_warnings(folder: HypatiaFolder) -> list[str]:
         )
     nodes = [e.raan_deg for e in folder.catalog.elements[: folder.slots + 1]]
     same = [abs(math.remainder(node - nodes[0], 360.0)) < _NODES_APART_DEG for node in nodes]
-    # A folder without planes has one plane of all satellites.
+    # A folder with no plane structure declares a single plane that holds every satellite.
     if folder.planes > 1 and (same[-1] or not all(same[:-1])):
         warnings.append(
             f"{SATELLITES} says {folder.planes} planes of {folder.slots}, but its first plane has "
-            "another number: are the two numbers exchanged?"
+            "a different size: are the two numbers exchanged?"
         )
     return warnings
 
 
 def _other_altitudes(folder: HypatiaFolder) -> Iterator[tuple[str, float]]:
-    """Altitudes that a folder states and its mean motions contradict."""
+    """Yield (description, km) for each altitude implied by a folder that its orbits contradict."""
     longest_m = dict(folder.limits).get("max_isl_length_m", 0.0)
     elements = folder.catalog.elements
-    # Hypatia's longest laser grazes the atmosphere at 80 km. A shorter limit says nothing.
+    # Hypatia's maximum laser length grazes the atmosphere at 80 km, which implies an altitude.
+    # A shorter limit may be deliberate, so only a longer one is a contradiction.
     reach_km = math.hypot(longest_m / 2_000, _RADIUS_KM + 80.0) - _RADIUS_KM
     if reach_km > max(map(_altitude_km, elements)) + _ALTITUDES_APART_KM:
-        yield "the longest laser of description.txt is of", reach_km
+        yield "the longest laser of description.txt implies", reach_km
     match = re.search(r"-(\d{3,4}) ", elements[0].name)
     if match and abs(float(match[1]) - _altitude_km(elements[0])) > _ALTITUDES_APART_KM:
-        yield f"the name {elements[0].name!r} is of", float(match[1])
+        yield f"the name {elements[0].name!r} implies", float(match[1])
 
 
 def _altitude_km(elements: Elements) -> float:
@@ -153,13 +175,15 @@ def _altitude_km(elements: Elements) -> float:
 
 
 def _satellites(text: str) -> tuple[int, int, Catalog]:
+    """Parse `tles.txt` into the number of planes, the satellites per plane and the catalogue."""
     above = re.match(r"(\s*(#.*)?\n)*+", text)
     assert above is not None
     head, _, rest = text[above.end() :].partition("\n")
     rest = "\n" * above[0].count("\n") + rest
     words = head.split()
     if len(words) != 2 or not all(word.isascii() and word.isdigit() for word in words):
-        raise InputError("bad-hypatia", f"{SATELLITES} line 1: not planes and slots: {head!r}")
+        message = f"{SATELLITES} line 1: expected the numbers of planes and slots, not {head!r}"
+        raise InputError("bad-hypatia", message)
     planes = int(words[0])
     slots = int(words[1])
     catalog = parse_tle(rest)
@@ -173,7 +197,7 @@ def _satellites(text: str) -> tuple[int, int, Catalog]:
 
 
 def _rows(text: str, file: str, read: Callable[[str], T]) -> list[T]:
-    """Each line that is not blank, read; errors get the file and line."""
+    """Parse each line with `read`, skipping blanks and comments; errors name the file and line."""
     rows = []
     for number, line in enumerate(text.splitlines(), start=1):
         if line.strip() and not line.lstrip().startswith("#"):
@@ -191,12 +215,16 @@ def _rows(text: str, file: str, read: Callable[[str], T]) -> list[T]:
 def _pair(line: str, count: int) -> tuple[int, int]:
     a, b = map(int, line.split())
     if not (0 <= a < count and 0 <= b < count and a != b):
-        raise InputError("bad-hypatia", f"{line!r} is no pair of {count} satellites")
+        message = f"{line!r} must be two different satellite numbers from 0 to {count - 1}"
+        raise InputError("bad-hypatia", message)
     return a, b
 
 
 def _station(line: str) -> GroundStation:
-    """`0,Tokyo,35.6895,139.69171,0`, and in the extended file Cartesian metres after it."""
+    """Parse a station line such as `0,Tokyo,35.6895,139.69171,0`.
+
+    The Cartesian coordinates that follow in the extended file are ignored.
+    """
     words = split_row(line)
     _, name, latitude, longitude, height_m = words[:5]
     height_km = float(height_m) / 1_000
@@ -204,7 +232,8 @@ def _station(line: str) -> GroundStation:
 
 
 def _limit(line: str) -> tuple[str, float]:
+    """Parse a `key=value` line of `description.txt`, rejecting misspellings of known keys."""
     key, value = line.split("=")
     if key.strip() not in _LIMIT_KEYS and nearest(key, _LIMIT_KEYS, 1, likeness=0.8):
-        raise InputError("bad-hypatia", f"{key!r} is neither of {' and '.join(_LIMIT_KEYS)}")
+        raise InputError("bad-hypatia", f"unknown key {key!r}; use {' or '.join(_LIMIT_KEYS)}")
     return key.strip(), float(value)

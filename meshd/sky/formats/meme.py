@@ -1,7 +1,8 @@
-"""Operator ephemerides as SpaceX publishes them ("MEME", modified ITC) to tables of states.
+"""Parses operator ephemerides in the format that SpaceX publishes ("MEME", modified ITC).
 
-One file is one satellite: four lines of head, then records of a state and its covariance in three
-lines, at 60 s for three days, in the mean equator and equinox of J2000.
+Each file describes one satellite. Four header lines are followed by records, each of a state vector
+and three lines of covariance. Records are 60 s apart and cover three days, in the frame of the mean
+equator and mean equinox (MEME) of J2000.
 """
 
 from __future__ import annotations
@@ -19,21 +20,35 @@ from protocols.errors import InputError
 from protocols.types import SECOND, Instant
 
 DEGREE = 7
-"""Four nodes at 60 s: the polynomial is then within 0.1 mm of the orbit they lie on."""
+"""Degree of the Hermite polynomial that interpolates an operator ephemeris.
+
+It passes through four states 60 s apart and stays within 0.1 mm of their orbit.
+"""
 
 _NAME = re.compile(r"MEME_\d+_(?P<name>[^_]+)_", re.ASCII)
+"""Pattern that extracts the satellite's name from the file name of an operator ephemeris."""
+
 _CLOCK = re.compile(r"(\d{2})(\d{2})(\d{2})(?:\.(\d{1,9}))?", re.ASCII)
+"""Pattern of the time of day in a timestamp: `HHMMSS` with optional decimals."""
+
 _HEAD = ("created:", "ephemeris_start:", "ephemeris_source:", "#")
+"""Prefixes of the header and comment lines of an operator ephemeris."""
 
 _STAMP_DIGITS = 13
-"""Of year, day of the year, hour, minute and second: no other number here is as long."""
+"""Number of leading digits in a timestamp (`YYYYDDDHHMMSS`); no other number has as many."""
 
 
 def parse_operator(text: str, file: str) -> Tabulated:
-    """The one segment of a file whose name tells the satellite (`MEME_44713_STARLINK-1007_...`).
+    """Parse an operator ephemeris into a single segment.
 
-    A record that cannot be read is refused with its line, and the rest kept. Raises InputError
-    "empty-ephemeris", "bad-table" or "underground".
+    A malformed record is rejected with its line number, and the others are kept.
+
+    Args:
+        text: The contents of the file.
+        file: The file's name, which gives the satellite's name: `MEME_44713_STARLINK-1007_...`.
+
+    Raises:
+        InputError: "empty-ephemeris" if there is no state, or an error of `check_table`.
     """
     match = _NAME.search(file.rpartition("/")[2])
     name = match["name"] if match else file.rpartition("/")[2].partition(".")[0]
@@ -59,35 +74,39 @@ def parse_operator(text: str, file: str) -> Tabulated:
     states = np.array(rows, dtype=np.float64)
     check_table(instants, states)
     digest = hashlib.sha256(name.encode() + instants.tobytes() + states.tobytes()).hexdigest()
-    turned = np.hstack(to_teme("EME2000", instants, states[:, :3], states[:, 3:]))
+    in_teme = np.hstack(to_teme("EME2000", instants, states[:, :3], states[:, 3:]))
     ends = int(instants[0]), int(instants[-1])
-    segment = Segment(name, instants, turned, *ends, "hermite", DEGREE, digest)
+    segment = Segment(name, instants, in_teme, *ends, "hermite", DEGREE, digest)
     return Tabulated((segment,), tuple(refused))
 
 
 def _is_stamp(word: str, line: str) -> bool:
-    """Whether a line's first word is an instant; ValueError if it is nothing of this format."""
+    """Return whether `word`, the first word of `line`, is the timestamp of a state.
+
+    Raises:
+        ValueError: If the line is not a state, a header or a covariance line.
+    """
     if word[:_STAMP_DIGITS].isdigit() and len(word) >= _STAMP_DIGITS:
         return True
     if line.startswith(_HEAD) or not line.strip() or " " not in line.strip():
-        return False  # the head, or the name of the covariance's frame
+        return False  # a header line, or the name of the covariance's reference frame
     if abs(float(word)) >= 10 ** (_STAMP_DIGITS - 4):
-        raise ValueError(f"{word!r} is no time")
+        raise ValueError(f"{word!r} is not a valid time")
     return False  # a line of covariance
 
 
 def _instant(stamp: str, days: dict[str, Instant]) -> Instant:
-    """`YYYYDDDHHMMSS.mmm` in UTC; `days` keeps what its first seven digits are."""
+    """Parse a UTC timestamp `YYYYDDDHHMMSS.mmm`; `days` caches the start of each day seen."""
     day = stamp[:7]
     if day not in days:
         days[day] = parse_ccsds_time(f"{day[:4]}-{day[4:]}T00:00:00")
     clock = _CLOCK.fullmatch(stamp, 7)
     if clock is None:
-        raise ValueError(f"{stamp!r} is no time")
+        raise ValueError(f"{stamp!r} is not a valid time")
     hour = int(clock[1])
     minute = int(clock[2])
     second = int(clock[3])
     if hour > 23 or minute > 59 or second > 60 or stamp[7:13] == "235960":
-        raise ValueError(f"{stamp!r} is no time")
+        raise ValueError(f"{stamp!r} is not a valid time")
     part = int((clock[4] or "").ljust(9, "0"))
     return days[day] + ((hour * 60 + minute) * 60 + second) * SECOND + part

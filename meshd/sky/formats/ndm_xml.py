@@ -1,4 +1,4 @@
-"""Navigation data messages (NDM) of CCSDS in XML (505.0), read with defusedxml."""
+"""Parses CCSDS navigation data messages (NDM) in XML (CCSDS 505.0) safely, with defusedxml."""
 
 from __future__ import annotations
 
@@ -13,11 +13,12 @@ from protocols.errors import InputError
 
 
 def read_xml(text: str, handler: ContentHandler) -> None:
-    """Parse a document with a handler. Entities and document types are forbidden.
+    """Parse an XML document with a SAX handler.
 
-    Raises InputError "bad-xml".
+    Raises:
+        InputError: "bad-xml" if the document is malformed or declares entities.
     """
-    text = re.sub(r"<\?xml\s[^>]*>", "", text, count=1)  # the encoding that it names is undone
+    text = re.sub(r"<\?xml\s[^>]*>", "", text, count=1)  # its declared encoding no longer applies
     try:
         parseString(text.encode(), handler)
     except SAXException as error:

@@ -1,7 +1,7 @@
-"""Orbit ephemeris messages (CCSDS 502.0, OEM) to tables of states, in key = value notation and XML.
+"""Parses CCSDS orbit ephemeris messages (OEM, CCSDS 502.0) in key = value notation and XML.
 
-Both notations are cut into blocks, one a segment of the message; one function makes a table of
-states of a block.
+Both notations are first split into a `Block` of raw text for each segment of the message.
+`_segment` then converts each block to a table of states.
 """
 
 from __future__ import annotations
@@ -23,33 +23,51 @@ from meshd.sky.timescale import parse_ccsds_time
 from protocols.errors import InputError
 
 HERMITE_DEGREE = 7
-"""For files that name no interpolation: an OEM always has velocities."""
+"""Default degree of Hermite interpolation for an OEM.
+
+Hermite interpolation is the default method, because an OEM always includes velocities.
+"""
 
 _METHODS: dict[str, tuple[Method, int]] = {
     "HERMITE": ("hermite", HERMITE_DEGREE),
     "LAGRANGE": ("lagrange", 5),
     "LINEAR": ("lagrange", 1),
 }
+"""The interpolation method and default degree for each value of OEM's INTERPOLATION keyword."""
+
 _KEY = re.compile(r"([A-Z][A-Z0-9_]*)\s*=\s*(.*)", re.ASCII)
+"""Pattern of a `KEYWORD = value` line in an OEM."""
+
 _MARKS = ("META_STOP", "DATA_START", "DATA_STOP")
+"""Section markers in an OEM that the parser skips."""
+
 _STATE = ("EPOCH", "X", "Y", "Z", "X_DOT", "Y_DOT", "Z_DOT")
+"""The XML element names of a state vector, in the order of a line in key = value notation."""
+
 _UNITS = {**dict.fromkeys(_STATE[1:4], "km"), **dict.fromkeys(_STATE[4:], "km/s")}
+"""The unit that each component of a state vector must have in XML, if a unit is stated."""
 
 
 def parse_oem(text: str) -> Tabulated:
-    """The segments of an OEM. An unusable one is refused with its line; the rest loads.
+    """Parse an OEM in key = value notation into ephemeris segments.
 
-    Codes: "bad-oem", "bad-number", "bad-time", "bad-table", "bad-frame", "bad-time-system",
-    "underground". Accelerations and covariances are ignored. Raises InputError "empty-ephemeris"
-    when no segment is usable.
+    An invalid segment is rejected with its line number, and the others still load. The rejection
+    codes are "bad-oem", "bad-number", "bad-time", "bad-table", "bad-frame", "bad-time-system" and
+    "underground". Accelerations and covariances are ignored.
+
+    Raises:
+        InputError: "empty-ephemeris" if no segment is usable.
     """
     return _tables(_text_blocks(text))
 
 
 def parse_oem_xml(text: str) -> Tabulated:
-    """The segments of an OEM, or of all in an NDM; refusals as in `parse_oem`.
+    """Parse an OEM in XML, or every OEM in an NDM document, into ephemeris segments.
 
-    Raises InputError "bad-xml" or "empty-ephemeris".
+    Invalid segments are rejected as in `parse_oem`.
+
+    Raises:
+        InputError: "bad-xml" for malformed XML, or "empty-ephemeris" if no segment is usable.
     """
     handler = _XmlBlocks()
     read_xml(text, handler)
@@ -74,7 +92,10 @@ def _tables(blocks: Iterable[Block]) -> Tabulated:
 
 
 def _drop_leap_seconds(block: Block) -> list[RejectedEntry]:
-    """Instants count no leap second, so its states would collide with those of the next."""
+    """Remove states that fall in a leap second from `block`, and return them as rejections.
+
+    Instants do not count leap seconds, so such states would collide with the next second's.
+    """
     lines = [number for number, row in block.rows if "23:59:60" in row]
     block.rows = [row for row in block.rows if row[0] not in lines] if lines else block.rows
     name = block.meta.get("OBJECT_NAME", "")
@@ -87,7 +108,7 @@ def _drop_leap_seconds(block: Block) -> list[RejectedEntry]:
 
 @dataclass(slots=True)
 class Block:
-    """The text of a segment: the line it begins on, its metadata, and its states by line."""
+    """The raw text of one OEM segment: its first line number, metadata and numbered state lines."""
 
     line: int
     meta: dict[str, str] = field(default_factory=dict)
@@ -95,7 +116,10 @@ class Block:
 
 
 def _text_blocks(text: str) -> Iterator[Block]:
-    """Each from META_START to the next; a covariance ends there too, at the latest."""
+    """Split key = value text into blocks, each from one META_START to the next.
+
+    Covariance sections are skipped. One that is not closed ends at the next META_START.
+    """
     block: Block | None = None
     skipping = False
     for number, raw in enumerate(text.splitlines(), start=1):
@@ -108,7 +132,7 @@ def _text_blocks(text: str) -> Iterator[Block]:
         elif line in ("COVARIANCE_START", "COVARIANCE_STOP"):
             skipping = line.endswith("START")
         elif block is None and line[:4].isdigit():
-            block = Block(number)  # refused for its lack of metadata
+            block = Block(number)  # data before any META_START: rejected later for lacking metadata
         elif (
             block is None
             or skipping
@@ -126,7 +150,7 @@ def _text_blocks(text: str) -> Iterator[Block]:
 
 
 class _XmlBlocks(ContentHandler):
-    """Collects the metadata and state vectors of each <segment>; covariances are ignored."""
+    """A SAX handler that collects each <segment>'s metadata and states, ignoring covariances."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -134,7 +158,7 @@ class _XmlBlocks(ContentHandler):
         self._locator: Any = None
         self._text: list[str] = []
         self._fields: dict[str, str] | None = None
-        """Of the open metadata or state vector."""
+        """The fields of the <metadata> or <stateVector> being read, or None outside them."""
 
     def setDocumentLocator(self, locator: Any) -> None:
         self._locator = locator
@@ -178,13 +202,16 @@ class _XmlBlocks(ContentHandler):
 
 
 def _segment(block: Block, at: list[int]) -> Segment:
-    """The segment of a block; `at` gets each line as it is read, for refusals."""
+    """Convert a block to an ephemeris segment in TEME and UTC.
+
+    `at[0]` is set to the line being parsed, so that the caller can locate an InputError.
+    """
     meta = block.meta
     for key in ("OBJECT_NAME", "REF_FRAME", "TIME_SYSTEM"):
         if not meta.get(key):
             raise InputError("bad-oem", f"{key} is missing")
     if meta.get("CENTER_NAME", "EARTH").upper() != "EARTH":
-        raise InputError("bad-oem", f"an orbit around {meta['CENTER_NAME']} is none of ours")
+        raise InputError("bad-oem", f"the orbit is around {meta['CENTER_NAME']}, not the Earth")
     method, degree = _interpolation(meta)
     times = []
     rows = []
@@ -232,10 +259,10 @@ def _interpolation(meta: dict[str, str]) -> tuple[Method, int]:
 
 def _row(line: str) -> tuple[int, list[float]]:
     words = line.split()
-    if len(words) in (8, 11) and ":" in words[1]:  # a blank between date and time
+    if len(words) in (8, 11) and ":" in words[1]:  # date and time are separated by a space
         words[:2] = [" ".join(words[:2])]
     if len(words) not in (7, 10):
-        raise InputError("bad-oem", f"{len(words)} words where a state has 7, or 10: {line[:60]!r}")
+        raise InputError("bad-oem", f"{len(words)} fields where a state has 7 or 10: {line[:60]!r}")
     try:
         return parse_ccsds_time(words[0]), [float(word) for word in words[1:7]]
     except ValueError:
@@ -243,6 +270,6 @@ def _row(line: str) -> tuple[int, list[float]]:
 
 
 def _time_of(meta: dict[str, str], end: str, default: int) -> int:
-    """The usable time where the metadata have one, else that of the table."""
+    """Return the segment's usable "START" or "STOP" time from its metadata, or else `default`."""
     time = meta.get(f"USEABLE_{end}_TIME") or meta.get(f"USABLE_{end}_TIME")
     return parse_ccsds_time(time) if time else int(default)

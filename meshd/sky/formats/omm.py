@@ -1,7 +1,7 @@
-"""Orbit mean-elements messages (CCSDS 502.0, OMM) to a Catalog, in JSON, XML, KVN and CSV.
+"""Parses CCSDS orbit mean-elements messages (OMM, CCSDS 502.0) in JSON, XML, KVN and CSV.
 
-The four syntaxes differ only in how a message's keywords are found: each gives (line, fields),
-and one function makes elements of the fields.
+The four syntaxes differ only in how keywords are written. Each is reduced to (line, fields) pairs,
+which `_elements` converts to orbital elements.
 """
 
 from __future__ import annotations
@@ -27,37 +27,48 @@ from meshd.sky.timescale import parse_ccsds_time
 from protocols.errors import InputError
 
 Message: TypeAlias = tuple[int, Any]
-"""The line a message begins on, and its fields: a mapping, unless the file has something else."""
+"""The line on which an OMM begins, and its fields: a dict unless the entry is malformed."""
 
-# What SGP4's elements may state; all are optional in real files.
 _SUPPORTED = (
     ("MEAN_ELEMENT_THEORY", ("SGP4", "SGP/SGP4"), "mean elements of {} are not SGP4's"),
-    ("CENTER_NAME", ("EARTH",), "an orbit around {} is none around the Earth"),
+    ("CENTER_NAME", ("EARTH",), "the orbit is around {}, not the Earth"),
     ("REF_FRAME", ("TEME", "TEMEOFDATE", "TEME OF DATE"), "SGP4's frame is TEME, not {}"),
-    ("TIME_SYSTEM", ("UTC",), "element sets count in UTC, not {}"),
+    ("TIME_SYSTEM", ("UTC",), "the time system must be UTC, not {}"),
     ("EPHEMERIS_TYPE", ("0", "2"), "ephemeris type {} is not SGP4's (4 is SGP4-XP)"),
 )
+"""Metadata that must be compatible with SGP4, as (keyword, allowed values, error template).
+
+Each keyword is optional, because real files omit them.
+"""
 
 _TLE_KEYS = ("TLE", "LINE", "TLE_LINE", "TLE_LINE_", "LINE_")
-"""With 0, 1 and 2 they hold a TLE: SatNOGS, Space-Track and others."""
+"""Prefixes of the keys under which SatNOGS, Space-Track and others embed a TLE.
+
+The suffixes 0, 1 and 2 select the name and the two lines.
+"""
 
 _KVN_LINE = re.compile(r"\s*([A-Z][A-Z0-9_]*)\s*=\s*(.*?)\s*(?:\[[^\]]*\]\s*)?", re.ASCII)
+"""Pattern of a `KEYWORD = value [unit]` line; it captures the keyword and the value."""
 
 
 def parse_omm_json(text: str) -> Catalog:
-    """The catalogue of a JSON list of OMM objects, as CelesTrak and Space-Track serve them.
+    """Parse a JSON list of OMM objects, as CelesTrak and Space-Track serve, into a catalogue.
 
-    Numbers may be JSON numbers or strings. An unusable object is refused with the line it begins
-    on, its place in the list and a code ("bad-omm", "bad-number", "bad-time", "bad-elements",
-    "underground"); the rest loads. Raises InputError "bad-json" or "empty-catalog".
+    Numbers may be JSON numbers or strings. An invalid object is rejected with its line number and
+    list position, and the others still load. The rejection codes are "bad-omm", "bad-number",
+    "bad-time", "bad-elements" and "underground".
+
+    Raises:
+        InputError: "bad-json" for malformed JSON, or "empty-catalog" if no object is usable.
     """
     return _catalog(_json_messages(text), "entry {}: ")
 
 
 def parse_omm_xml(text: str) -> Catalog:
-    """The catalogue of an NDM or OMM document in XML; refusals as in JSON.
+    """Parse an NDM or OMM document in XML into a catalogue, skipping invalid messages.
 
-    Raises InputError "bad-xml" or "empty-catalog".
+    Raises:
+        InputError: "bad-xml" for malformed XML, or "empty-catalog" if no message is usable.
     """
     handler = _XmlMessages()
     read_xml(text, handler)
@@ -65,22 +76,27 @@ def parse_omm_xml(text: str) -> Catalog:
 
 
 def parse_omm_kvn(text: str) -> Catalog:
-    """The catalogue of messages in key = value notation, one after another; refusals as in JSON.
+    """Parse consecutive OMMs in key = value notation into a catalogue, skipping invalid ones.
 
-    Units in brackets and marks such as META_START are ignored. Raises InputError "empty-catalog".
+    Units in brackets and markers such as META_START are ignored.
+
+    Raises:
+        InputError: "empty-catalog" if no message is usable.
     """
     return _catalog(_kvn_messages(text))
 
 
 def parse_omm_csv(text: str) -> Catalog:
-    """The catalogue of a CSV table whose first row names the keywords; refusals as in JSON.
+    """Parse a CSV table with OMM keywords as its header into a catalogue, skipping invalid rows.
 
-    Raises InputError "bad-csv" or "empty-catalog".
+    Raises:
+        InputError: "bad-csv" for a malformed table, or "empty-catalog" if no row is usable.
     """
     return _catalog(_csv_messages(text))
 
 
 def _catalog(messages: Iterable[Message], place: str = "") -> Catalog:
+    """Convert messages to a catalogue; `place` formats a message's number for rejections."""
     elements: list[tuple[int, Elements]] = []
     refused: list[RejectedEntry] = []
     for number, (line, fields) in enumerate(messages, start=1):
@@ -97,7 +113,10 @@ def _catalog(messages: Iterable[Message], place: str = "") -> Catalog:
 
 
 def _json_messages(text: str) -> Iterator[Message]:
-    """Each object by itself, so that its line is known: of lists, or one after another."""
+    """Yield each JSON object with its line number, from lists or from concatenated objects.
+
+    Objects are decoded one at a time, because `json.loads` does not report line numbers.
+    """
     decoder = json.JSONDecoder()
     at = 0
     line = 1
@@ -124,7 +143,7 @@ def _json_messages(text: str) -> Iterator[Message]:
 
 
 def _unwrapped(fields: Any) -> list[Any]:
-    """The messages of an answer such as {"count": 2, "results": [...]}, or the one message."""
+    """Return the messages inside an envelope such as {"results": [...]}, or else `[fields]`."""
     if not isinstance(fields, dict) or "EPOCH" in fields:
         return [fields]
     lists = [each for each in fields.values() if each and isinstance(each, list)]
@@ -138,7 +157,7 @@ def _past_space(text: str, at: int) -> int:
 
 
 class _XmlMessages(ContentHandler):
-    """Collects the leaves under each <omm>: keyword and text."""
+    """A SAX handler that collects the name and text of each leaf element of each <omm>."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -165,13 +184,16 @@ class _XmlMessages(ContentHandler):
 
 
 def _kvn_messages(text: str) -> Iterator[Message]:
-    """A new message at each version line, or where a name or an epoch comes a second time."""
+    """Yield the messages in key = value text, each with the line on which it begins.
+
+    A message begins at each version line, and wherever OBJECT_NAME or EPOCH is repeated.
+    """
     fields: dict[str, str] = {}
     begin = 0
     for at, line in enumerate(text.splitlines(), start=1):
         match = _KVN_LINE.fullmatch(line)
         if match is None:
-            continue  # blank, COMMENT, META_START...
+            continue  # a blank line, a COMMENT, or a marker such as META_START
         key, value = match.groups()
         if key == "OBJECT_NAME":  # brackets are units elsewhere, but STARLINK-11072 [DTC] is a name
             value = line.partition("=")[2].strip()
@@ -187,8 +209,8 @@ def _kvn_messages(text: str) -> Iterator[Message]:
 
 
 def _csv_messages(text: str) -> Iterator[Message]:
-    telling = {"MEAN_MOTION", *(f"{prefix}1" for prefix in _TLE_KEYS)}
-    for row in read_table(text, lambda header: not telling.isdisjoint(header)):
+    key_columns = {"MEAN_MOTION", *(f"{prefix}1" for prefix in _TLE_KEYS)}
+    for row in read_table(text, lambda header: not key_columns.isdisjoint(header)):
         yield row.line, row.fault or row.cells
 
 
@@ -197,8 +219,8 @@ def _csv_messages(text: str) -> Iterator[Message]:
 
 def _elements(fields: Any) -> Elements:
     if not isinstance(fields, dict):
-        is_reason = isinstance(fields, str) and "columns" in fields  # from a CSV row
-        raise InputError("bad-omm", fields if is_reason else "an OMM is an object")
+        is_reason = isinstance(fields, str) and "columns" in fields  # a malformed CSV row
+        raise InputError("bad-omm", fields if is_reason else "an OMM must be a JSON object")
     if "MEAN_MOTION" not in fields:
         fields = {key.upper(): value for key, value in fields.items()}
         prefix = next((prefix for prefix in _TLE_KEYS if f"{prefix}1" in fields), "")
@@ -219,7 +241,7 @@ def _elements(fields: Any) -> Elements:
         fields, "NORAD_CAT_ID", 0 if object_id or fields.get("OBJECT_NAME") else None
     )
     if norad_id != int(norad_id):
-        raise InputError("bad-number", f"NORAD_CAT_ID {norad_id} is not whole")
+        raise InputError("bad-number", f"NORAD_CAT_ID {norad_id} is not an integer")
     return check_elements(
         Elements(
             name=str(_field(fields, "OBJECT_NAME", f"NORAD-{int(norad_id)}")).strip(),
@@ -256,11 +278,11 @@ def _number(fields: Mapping[str, Any], key: str, default: float | None = None) -
     if value is None:
         raise InputError("bad-omm", f"{key} is missing")
     if isinstance(value, bool) or not isinstance(value, int | float | str):
-        raise InputError("bad-number", f"{key} is {value!r}, no number")
+        raise InputError("bad-number", f"{key} is {value!r}, not a number")
     try:
         number = float(value)
     except (ValueError, OverflowError):
-        raise InputError("bad-number", f"{key} is {value!r}, no number") from None
+        raise InputError("bad-number", f"{key} is {value!r}, not a number") from None
     if number != number or number in (float("inf"), float("-inf")):
         raise InputError("bad-number", f"{key} is {value!r}")
     return number

@@ -1,4 +1,4 @@
-"""Two- and three-line element sets (TLE, 3LE, Alpha-5 numbers) to a Catalog."""
+"""Parses two-line element sets (TLE), with optional name lines (3LE) and Alpha-5 numbers."""
 
 from __future__ import annotations
 
@@ -21,20 +21,37 @@ from meshd.sky.timescale import DAY, calendar_instant
 from protocols.errors import InputError
 
 _LINE_LENGTH = 69
+"""Number of columns in a TLE line, including the checksum in the last column."""
+
 _NAME_DIGITS_MAX = 30
+"""Maximum number of digits in a name line. A line with more is taken for a damaged TLE line."""
+
 _DIGIT = re.compile(r"\d")
+"""Pattern of a single digit, used to count the digits in a line."""
+
 _DECIMAL = re.compile(r"[+-]?(?:\d+\.?\d*|\.\d+)", re.ASCII)
+"""Pattern of a signed decimal number without an exponent."""
+
 _EXPONENT = re.compile(r"([+-]?)(\d{1,5})([+-]\d)", re.ASCII)
-_ALPHA5 = "ABCDEFGHJKLMNPQRSTUVWXYZ"  # no I, no O: they read as 1 and 0
+"""Pattern of a TLE field with an implied decimal point and an exponent, such as `18200-3`."""
+
+_ALPHA5 = "ABCDEFGHJKLMNPQRSTUVWXYZ"
+"""The letters that stand for 10 to 33 in an Alpha-5 catalogue number.
+
+I and O are omitted because they resemble 1 and 0.
+"""
 
 
 def parse_tle(text: str) -> Catalog:
-    """The catalogue of a text of TLEs, with or without name lines.
+    """Parse TLEs, with or without name lines, into a catalogue.
 
-    A malformed set is refused with its line number and a code ("short-line", "bad-checksum",
-    "bad-number", "bad-elements", "underground", "line-mismatch", "no-second-line",
-    "stray-line"); the rest loads. Raises InputError "empty-catalog" when nothing is usable.
-    Format: CelesTrak's NORAD two-line element set page; columns are theirs.
+    A malformed set is rejected with its line number, and the others still load. The rejection codes
+    are "short-line", "bad-checksum", "bad-number", "bad-elements", "underground", "line-mismatch",
+    "no-second-line" and "stray-line". The columns are those of CelesTrak's description of the NORAD
+    two-line element set format.
+
+    Raises:
+        InputError: "empty-catalog" if no set is usable, or "catalog-too-large".
     """
     elements: list[tuple[int, Elements]] = []
     refused: list[RejectedEntry] = []
@@ -53,15 +70,19 @@ def parse_tle(text: str) -> Catalog:
     catalog = make_catalog(elements, refused)
     first, *others = (item for item in items if isinstance(item, _Set))
     if first.name and others and not any(item.name for item in others):
-        doubt = (
+        warning = (
             f"only the first set has a name, {first.name!r}: if that is a title, put # before it"
         )
-        return replace(catalog, cautions=(doubt,))
+        return replace(catalog, cautions=(warning,))
     return catalog
 
 
 def parse_lines(name: str, line1: str, line2: str) -> Elements:
-    """One set, as other formats embed it. Raises InputError with the codes of `parse_tle`."""
+    """Parse a single TLE that is embedded in another format.
+
+    Raises:
+        InputError: If the TLE is malformed, with one of the rejection codes of `parse_tle`.
+    """
     try:
         return _Set(
             0,
@@ -73,7 +94,7 @@ def parse_lines(name: str, line1: str, line2: str) -> Elements:
 
 
 def checksum(line: str) -> int:
-    """Sum of the digits of columns 1-68, each minus counting one, modulo 10."""
+    """Return a TLE line's checksum: its digits in columns 1-68, plus 1 per minus, modulo 10."""
     head = line[: _LINE_LENGTH - 1]
     return (
         sum(value * head.count(digit) for value, digit in enumerate("0123456789")) + head.count("-")
@@ -89,7 +110,17 @@ def circle_lines(
     place_deg: float,
     turns_a_day: float,
 ) -> tuple[str, str]:
-    """Both lines for a circular orbit, checksums included; `epoch` as YYDDD.DDDDDDDD."""
+    """Return the two TLE lines, with checksums, of a circular orbit without drag.
+
+    Args:
+        number: The catalogue number.
+        designator: The international designator in TLE form.
+        epoch: The epoch as YYDDD.DDDDDDDD.
+        tilt_deg: The inclination.
+        node_deg: The right ascension of the ascending node.
+        place_deg: The mean anomaly.
+        turns_a_day: The mean motion.
+    """
     first = f"1 {number:05d}U {designator:<8} {epoch}  .00000000  00000-0  00000+0 0    0"
     second = (
         f"2 {number:05d} {tilt_deg:8.4f} {node_deg:8.4f} 0000001 {0.0:8.4f} {place_deg:8.4f} "
@@ -99,9 +130,10 @@ def circle_lines(
 
 
 def parse_alpha5(field: str) -> int:
-    """The catalogue number of a five-column field: `25544`, or `T0002` for 270002.
+    """Parse a TLE's five-column catalogue number: `25544`, or Alpha-5 `T0002` for 270002.
 
-    Raises InputError "bad-number".
+    Raises:
+        InputError: "bad-number" if the field has neither form.
     """
     word = field.strip()
     if word.isascii() and word.isdigit():
@@ -112,7 +144,7 @@ def parse_alpha5(field: str) -> int:
 
 
 class _Refusal(Exception):
-    """Why one set is not taken; `offset` is 0 for its first line, 1 for its second."""
+    """The error for a malformed TLE; `offset` is 0 if line 1 is at fault and 1 for line 2."""
 
     def __init__(self, offset: int, code: str, reason: str) -> None:
         super().__init__(reason)
@@ -123,6 +155,8 @@ class _Refusal(Exception):
 
 @dataclass(frozen=True, slots=True)
 class _Set:
+    """The unparsed text of one TLE, with the position of its line 1 in the file."""
+
     line: int
     name: str
     line1: str
@@ -138,7 +172,9 @@ class _Set:
         number1 = _number(self.line1, 0)
         number2 = _number(self.line2, 1)
         if number1 != number2:
-            raise _Refusal(1, "line-mismatch", f"line 1 is of {number1}, line 2 of {number2}")
+            raise _Refusal(
+                1, "line-mismatch", f"line 1 is for satellite {number1}, line 2 for {number2}"
+            )
         try:
             return check_elements(
                 Elements(
@@ -164,7 +200,10 @@ class _Set:
 
 
 def _sets(text: str) -> Iterator[_Set | RejectedEntry]:
-    """Pair the lines up: an optional name, a line 1, a line 2. Titles may stand above the first."""
+    """Group lines into TLEs (optional name, line 1, line 2), yielding a rejection for strays.
+
+    Title lines above the first TLE are ignored.
+    """
     name = ""
     name_at = 0
     first = ""
@@ -190,7 +229,7 @@ def _sets(text: str) -> Iterator[_Set | RejectedEntry]:
             reason = (
                 "line 2 has no line 1 before it"
                 if line[:2] == "2 "
-                else "it begins like no line 1 or 2"
+                else "this looks like a TLE line but does not begin with 1 or 2"
             )
             yield RejectedEntry(at, name, "stray-line", reason)
             name = ""
@@ -202,7 +241,7 @@ def _sets(text: str) -> Iterator[_Set | RejectedEntry]:
 
 
 def _lines(text: str) -> Iterator[tuple[int, str]]:
-    """Without comments and indents, and without the quotes and empty cells of a spreadsheet."""
+    """Yield numbered lines without comments, indentation, or a spreadsheet's quotes and commas."""
     for at, raw in enumerate(text.splitlines(), start=1):
         line = raw.strip().rstrip(",;")
         line = line[1:-1].strip() if line[:1] == line[-1:] == '"' else line
@@ -216,7 +255,7 @@ def _check_line(offset: int, line: str) -> None:
             offset, "short-line", f"{len(line)} columns where a TLE line has {_LINE_LENGTH}"
         )
     if not line.isascii():
-        raise _Refusal(offset, "bad-number", "a TLE line is plain ASCII")
+        raise _Refusal(offset, "bad-number", "a TLE line must be plain ASCII")
     stated = line[_LINE_LENGTH - 1]
     counted = checksum(line)
     if stated != str(counted):
@@ -235,23 +274,26 @@ def _number(line: str, offset: int) -> int:
 def _decimal(line: str, offset: int, start: int, stop: int) -> float:
     word = line[start:stop].strip()
     if not _DECIMAL.fullmatch(word):
-        raise _Refusal(offset, "bad-number", f"columns {start + 1}-{stop} are {word!r}, no number")
+        raise _Refusal(
+            offset, "bad-number", f"columns {start + 1}-{stop} are {word!r}, not a number"
+        )
     return float(word)
 
 
 def _fraction(line: str, start: int, stop: int) -> float:
+    """Parse a field with an implied leading decimal point: `0001234` is 0.0001234."""
     word = line[start:stop].replace(" ", "0")
     if not (word.isascii() and word.isdigit()):
-        raise _Refusal(1, "bad-number", f"columns {start + 1}-{stop} are {word!r}, no number")
+        raise _Refusal(1, "bad-number", f"columns {start + 1}-{stop} are {word!r}, not a number")
     return float(f"0.{word}")
 
 
 def _exponent(line: str, start: int, stop: int) -> float:
-    """A field such as ` 18200-3`, which is 0.18200e-3."""
+    """Parse a field in the TLE's exponent notation: ` 18200-3` is 0.18200e-3."""
     word = line[start:stop].strip()
     match = _EXPONENT.fullmatch(word)
     if match is None:
-        raise _Refusal(0, "bad-number", f"columns {start + 1}-{stop} are {word!r}, no number")
+        raise _Refusal(0, "bad-number", f"columns {start + 1}-{stop} are {word!r}, not a number")
     sign, digits, power = match.groups()
     return float(f"{sign}0.{digits}e{power}")
 
@@ -259,7 +301,7 @@ def _exponent(line: str, start: int, stop: int) -> float:
 def _epoch(line: str) -> int:
     word = line[18:32].replace(" ", "0")
     if not _DECIMAL.fullmatch(word) or not word[:5].isdigit():
-        raise _Refusal(0, "bad-number", f"columns 19-32 are {line[18:32]!r}, no epoch")
+        raise _Refusal(0, "bad-number", f"columns 19-32 are {line[18:32]!r}, not an epoch")
     year = int(word[:2])
     year += 2000 if year < 57 else 1900  # Sputnik flew in 1957
     whole, _, decimals = word[2:].partition(".")

@@ -1,4 +1,4 @@
-"""Reads and writes .npy and .npz files: nothing is unpickled, and equal arrays give equal bytes."""
+"""Reads .npy and .npz files without unpickling, and writes .npz files deterministically."""
 
 from __future__ import annotations
 
@@ -16,13 +16,19 @@ from protocols.errors import MeshError
 Array = NDArray[Any]
 
 COLUMNS = ".columns"
-"""Ends the name of an array that names the columns of another."""
+"""Suffix of an array that holds column names: `x.columns` names the columns of `x`."""
 
 ARRAYS_MAX = 1000
+"""Maximum number of arrays in an input .npz file."""
+
 _KINDS = frozenset("biufcSU")
-"""Booleans, numbers and text; not objects, records or dates."""
+"""The accepted NumPy dtype kinds: booleans, numbers and strings, but no objects or dates."""
 _ZIP_MAGIC = b"PK\x03\x04"
-_EPOCH = (1980, 1, 1, 0, 0, 0)  # the earliest date of a zip
+"""The first bytes of a zip archive, which distinguish an .npz file from an .npy file."""
+
+_EPOCH = (1980, 1, 1, 0, 0, 0)
+"""The fixed timestamp of every .npz member written: the earliest date that zip allows."""
+
 _NOT_ARRAYS = (
     ValueError,
     TypeError,
@@ -30,20 +36,27 @@ _NOT_ARRAYS = (
     EOFError,
     OSError,
     OverflowError,
-    NotImplementedError,  # zipfile: a compression it lacks
+    NotImplementedError,  # from zipfile, for an unsupported compression method
     SyntaxError,
-    RuntimeError,  # zipfile: encrypted
+    RuntimeError,  # from zipfile, for an encrypted archive
     tokenize.TokenError,
     zipfile.BadZipFile,
     zlib.error,
 )
+"""The exceptions that NumPy and `zipfile` raise for a malformed .npy or .npz file."""
 
 
 def read(path: Path, *, mapped: bool = False) -> dict[str, Array]:
-    """The arrays of an .npz by name, or the one of an .npy under the name "".
+    """Return the arrays of an .npz file by name, or the array of an .npy file under the name "".
 
-    Raises MeshError "bad-input". A compressed bomb ends at the memory limit. `mapped`: the values
-    of an .npy stay on disk until they are used.
+    Decompressed size is not checked here; the worker's memory limit stops a zip bomb.
+
+    Args:
+        path: The file to read.
+        mapped: Memory-map an .npy file instead of loading it.
+
+    Raises:
+        MeshError: "bad-input" if the file is malformed or holds anything but numbers and text.
     """
     try:
         with path.open("rb") as file:
@@ -56,7 +69,7 @@ def read(path: Path, *, mapped: bool = False) -> dict[str, Array]:
             else:
                 arrays = {"": np.lib.format.read_array(file, allow_pickle=False)}
     except _NOT_ARRAYS as error:
-        raise MeshError("bad-input", f"the input is no .npy or .npz file: {error}") from None
+        raise MeshError("bad-input", f"the input is not a .npy or .npz file: {error}") from None
     for name, array in arrays.items():
         if array.dtype.kind not in _KINDS:
             message = f"array {name!r} of the input holds {array.dtype}, not numbers or text"
@@ -65,23 +78,27 @@ def read(path: Path, *, mapped: bool = False) -> dict[str, Array]:
 
 
 def concatenate(parts: list[dict[str, Array]]) -> dict[str, Array]:
-    """All arrays by name; those of one name are joined along their first axis, in order.
+    """Merge sets of named arrays, concatenating arrays of the same name along the first axis.
 
-    Raises MeshError "bad-input" where they do not fit together.
+    Raises:
+        MeshError: "bad-input" if arrays of the same name are incompatible.
     """
     names = dict.fromkeys(name for part in parts for name in part)
     try:
         return {name: _joined([part[name] for part in parts if name in part]) for name in names}
     except ValueError as error:
-        message = f"arrays of one name in several inputs do not fit together: {error}"
+        message = f"arrays with the same name in several inputs cannot be concatenated: {error}"
         raise MeshError("bad-input", message) from None
 
 
 def write(path: Path | BinaryIO, arrays: dict[str, Array]) -> None:
-    """An .npz whose bytes depend on names, order, types and values alone.
+    """Write an .npz file whose bytes depend only on the arrays' names, order, types and values.
 
-    numpy.savez dates its members; results are compared by hash, so here all are of 1980, and
-    uncompressed: zlib's versions differ in what they write. Raises ValueError for object arrays.
+    Results are compared by hash. Members therefore have a fixed timestamp, unlike those of
+    `numpy.savez`, and are not compressed, because zlib's output differs between versions.
+
+    Raises:
+        ValueError: If an array holds Python objects.
     """
     with zipfile.ZipFile(path, "w", zipfile.ZIP_STORED) as archive:
         for name, array in arrays.items():
@@ -110,5 +127,8 @@ def _joined(arrays: list[Array]) -> Array:
 
 
 def _plain(array: Array) -> Array:
-    """C order, little-endian; `np.ascontiguousarray` would give a scalar a dimension."""
+    """Return the array in C order and little-endian byte order.
+
+    `np.ascontiguousarray` is avoided because it would give a scalar one dimension.
+    """
     return np.asarray(array, dtype=array.dtype.newbyteorder("<"), order="C")

@@ -1,4 +1,4 @@
-"""A command as a shard: argv without a shell, input on stdin, output from stdout."""
+"""Runs a command shard: a program started without a shell, reading stdin and writing stdout."""
 
 from __future__ import annotations
 
@@ -18,14 +18,20 @@ from meshd.workers.child.run_folder import RunFolder, is_program
 from protocols.errors import MeshError
 
 _SWEEPS_MAX = 500
+"""Maximum number of rounds of killing a command's leftover processes, which may keep forking."""
+
 _SWEEP_S = 0.002
+"""Delay between killing a command's leftover processes and reaping them."""
 
 
 def run(shard: RunShard, folder: RunFolder, target: Path) -> None:
-    """Run it in its folder, its output into `target`, and leave none of its processes.
+    """Run a shard's command in `folder` with stdout sent to `target`, then kill any leftovers.
 
-    Raises MeshError "command-failed", with the last lines of stderr, or "output-limit". No file it
-    writes may be larger than the limit of its output.
+    No file that the command writes may be larger than the shard's output limit.
+
+    Raises:
+        MeshError: "command-failed" if the command cannot start or fails, with the last lines of its
+            stderr; "output-limit" if it writes too much; "bad-input" if there is no command.
     """
     if not shard.command:
         raise MeshError("bad-input", "a command shard needs a command")
@@ -48,17 +54,17 @@ def run(shard: RunShard, folder: RunFolder, target: Path) -> None:
         raise MeshError("output-limit", message)
     if status:
         text = folder.stderr_tail()
-        # Only its error output shows that the kernel refused it memory.
+        # The only sign that the command hit its memory limit is what it wrote to stderr.
         if limits.is_out_of_memory(text):
             text += f" (it may have hit memory_mb = {shard.memory_bytes >> 20})"
         raise MeshError("command-failed", _reason(status) + text)
 
 
 def kill_descendants() -> None:
-    """Kill and reap all descendants of this process, which on Linux also adopts their orphans."""
+    """Kill and reap every descendant of this process, including adopted orphans on Linux."""
     try:
         os.waitpid(-1, os.WNOHANG)
-    except ChildProcessError:  # none: that spares a walk over all processes of the machine
+    except ChildProcessError:  # no children, so skip the scan of the machine's processes
         return
     me = psutil.Process()
     for _ in range(_SWEEPS_MAX):
@@ -76,6 +82,7 @@ def kill_descendants() -> None:
 
 
 def _spawn(shard: RunShard, folder: Path, stdin: int, stdout: int, stderr: int) -> int:
+    """Run the command under its resource limits, and return its exit status."""
     rlimits = limits.for_command(shard)
     environment = limits.environment(folder) | shard.options.env
     process = subprocess.Popen(
@@ -86,7 +93,7 @@ def _spawn(shard: RunShard, folder: Path, stdin: int, stdout: int, stderr: int) 
         cwd=folder,
         env=environment,
         process_group=0,
-        # Safe here: the other threads of this process hold no lock that this takes.
+        # `preexec_fn` is safe here: no other thread holds a lock that this function needs.
         preexec_fn=lambda: limits.apply(rlimits),
     )
     status = process.wait()
@@ -95,7 +102,13 @@ def _spawn(shard: RunShard, folder: Path, stdin: int, stdout: int, stderr: int) 
 
 
 def _program(shard: RunShard, folder: Path, search_path: str) -> list[str]:
-    """The first arguments: a program of this node, else one that came with the job."""
+    """Return the start of argv, preferring a program on the PATH to a file sent with the job.
+
+    A file from the job that is neither a binary nor a `#!` script is run with `/bin/sh`.
+
+    Raises:
+        MeshError: "command-failed" if the program is not found.
+    """
     name = shard.command[0]
     folders = os.pathsep.join(str(folder / entry) for entry in search_path.split(os.pathsep))
     if "/" not in name and shutil.which(name, path=folders):
@@ -106,11 +119,14 @@ def _program(shard: RunShard, folder: Path, search_path: str) -> list[str]:
         raise MeshError("command-failed", f"{message}; install it there, or send it in 'files'")
     if name.startswith("/"):
         return [name]
-    return [f"./{name}"] if is_program(folder / name) else ["/bin/sh", f"./{name}"]  # as execvp
+    return [f"./{name}"] if is_program(folder / name) else ["/bin/sh", f"./{name}"]  # like execvp
 
 
 def _kill_group(leader: int) -> None:
-    """It has the background processes of a command, also where no worker can adopt them (macOS)."""
+    """Kill a process group, which includes a command's background processes.
+
+    This also works on macOS, where a worker cannot adopt orphans.
+    """
     with contextlib.suppress(ProcessLookupError, PermissionError):
         os.killpg(leader, signal.SIGKILL)
 

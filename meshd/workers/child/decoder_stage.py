@@ -1,7 +1,8 @@
-"""Some layers of a decoder, with a cache for each answer that they work on.
+"""Runs one pipeline stage of a transformer decoder, with a KV cache for each session.
 
-`meshd/models/stage_graph.py` builds the model. A cache is one buffer that onnxruntime writes in
-place; rows are copied out of it for a spare, and into it at the spare.
+`meshd/models/stage_graph.py` builds the stage's ONNX graph. Each KV cache is a single buffer that
+onnxruntime updates in place. Its rows, one per token, can be copied out and written into the cache
+of a standby replica.
 """
 
 from __future__ import annotations
@@ -19,11 +20,17 @@ from protocols.errors import MeshError
 from protocols.serve import Sampling
 
 COPY_BYTES_MAX = 2 << 20
-"""Rows for a spare with one step: a new spare catches up without holding up the answer."""
+"""Maximum size of the KV cache rows that one step returns for a standby replica.
+
+The limit lets a new standby catch up gradually, without delaying the response.
+"""
 
 
 class DecoderStage:
-    """The daemon knows how many tokens each cache holds, and frees it."""
+    """A loaded range of decoder layers, with the KV cache of each active session.
+
+    The daemon tracks how many tokens each cache holds, and decides when to free it.
+    """
 
     def __init__(self, session: Any, context: int) -> None:
         self._session = session
@@ -31,12 +38,21 @@ class DecoderStage:
         self._inputs = {node.name: node for node in session.get_inputs()}
         self._cache_names = [name for name in self._inputs if name.startswith("past.")]
         if not self._cache_names:
-            raise MeshError("bad-model", "this is no stage of a decoder")
+            raise MeshError("bad-model", "the model is not a decoder stage: it has no KV cache")
         _, self._heads, _, self._head_size = self._inputs[self._cache_names[0]].shape
         self._output = session.get_outputs()[-1].name
         self._caches: dict[int, tuple[Array, list[Any]]] = {}
 
     def step(self, step: RunStep) -> Reply:
+        """Run the layers on a step's tokens, extending the session's KV cache.
+
+        Returns:
+            A reply with the hidden states or, from the last stage, the sampled token. It also has
+                any cache rows that `step.copy_from` requests.
+
+        Raises:
+            MeshError: "bad-input" if the step exceeds the context length or its data is invalid.
+        """
         end = step.position + step.tokens
         if not step.position < end <= self._context:
             raise MeshError("bad-input", f"a step ends at token {end} of {self._context}")
@@ -61,20 +77,30 @@ class DecoderStage:
         return Reply(compute_ns=compute_ns, data=data, tokens=tokens, rows=rows, row_count=count)
 
     def write_rows(self, write: WriteRows) -> Reply:
+        """Write rows from another replica into a session's KV cache, at `write.position`.
+
+        Raises:
+            MeshError: "bad-input" if the rows have the wrong shape or do not fit.
+        """
         cache = self._cache(write.session)[0]
         try:
             rows = np.frombuffer(write.rows, "<f4").reshape(*cache.shape[:3], -1, self._head_size)
             cache[..., write.position : write.position + rows.shape[3], :] = rows
         except ValueError:
-            raise MeshError("bad-input", "rows do not fit the cache") from None
+            raise MeshError("bad-input", "the copied rows do not fit the KV cache") from None
         return Reply(row_count=rows.shape[3])
 
     def free(self, session: int) -> Reply:
+        """Free a session's KV cache, if it has one."""
         self._caches.pop(session, None)
         return Reply()
 
     def _cache(self, session: int) -> tuple[Array, list[Any]]:
-        """(keys and values of each layer, 1, heads, context, head size); zeros take no memory."""
+        """Return a session's KV cache and onnxruntime's views of it, allocating it on first use.
+
+        The shape is (2 * layers, 1, heads, context, head size). Pages take no physical memory until
+        they are written.
+        """
         if session not in self._caches:
             shape = len(self._cache_names), 1, self._heads, self._context, self._head_size
             cache = np.zeros(shape, np.float32)
@@ -106,20 +132,25 @@ class DecoderStage:
 
 
 def sample_token(logits: Array, sampling: Sampling, position: int) -> int:
-    """The token at a position: the same however often, and wherever, it is drawn."""
+    """Sample the next token from `logits`, applying logit biases, temperature and top-p.
+
+    The random number depends only on the seed and `position`, so a retry on any node samples the
+    same token from the same logits.
+    """
     scores = np.nan_to_num(logits.astype(np.float64), nan=-1e30, posinf=1e30, neginf=-1e30)
     for token, bias in sampling.biases:
         if token < len(scores):
             scores[token] += bias
     if sampling.temperature < 1e-6:
         return int(scores.argmax())
-    chances = np.exp((scores - scores.max()) / sampling.temperature)
-    tokens = np.arange(len(chances))
+    weights = np.exp((scores - scores.max()) / sampling.temperature)
+    tokens = np.arange(len(weights))
     if sampling.top_p < 1:
-        tokens = np.flatnonzero(chances >= (1 - sampling.top_p) / len(chances))  # the rest is less
-        tokens = tokens[np.argsort(-chances[tokens], kind="stable")]
-        enough = np.searchsorted(chances[tokens].cumsum(), sampling.top_p * chances.sum())
+        # Tokens below this bound sum to less than 1 - top_p, so they need not be sorted.
+        tokens = np.flatnonzero(weights >= (1 - sampling.top_p) / len(weights))
+        tokens = tokens[np.argsort(-weights[tokens], kind="stable")]
+        enough = np.searchsorted(weights[tokens].cumsum(), sampling.top_p * weights.sum())
         tokens = tokens[: enough + 1]
-    sums = chances[tokens].cumsum()
+    sums = weights[tokens].cumsum()
     point = np.random.Generator(np.random.Philox(key=sampling.seed, counter=position)).random()
     return int(tokens[min(np.searchsorted(sums, point * sums[-1], side="right"), len(sums) - 1)])

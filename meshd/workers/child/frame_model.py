@@ -1,4 +1,7 @@
-"""A whole ONNX model that answers frames, one by one or in batches: it measures which is faster."""
+"""Runs a served ONNX model on frames, batching them if a measurement shows that to be faster.
+
+A frame is the set of input tensors of one inference request.
+"""
 
 from __future__ import annotations
 
@@ -14,9 +17,13 @@ from meshd.workers.model_calls import Reply
 from protocols.errors import MeshError
 
 TRIAL_FRAMES = 4
-"""The first time that so many wait together, they are run both ways."""
+"""Minimum number of frames in one call for the trial that decides whether to batch.
+
+The trial runs the frames both singly and as a batch, and compares time and outputs.
+"""
 
 GAIN_MIN = 1.3
+"""Speed-up that batching must achieve in its trial for it to be enabled."""
 
 Arrays = dict[str, Array]
 
@@ -24,10 +31,15 @@ _TYPES = {
     **{"tensor(float)": "float32", "tensor(double)": "float64", "tensor(float16)": "float16"},
     **{f"tensor({u}int{bits})": f"{u}int{bits}" for u in ("", "u") for bits in (8, 16, 32, 64)},
 }
+"""The NumPy dtype for each numeric ONNX tensor type."""
 
 
 class FrameModel:
-    """A batch is used only if it was faster and gave the same outputs: a model may mix its rows."""
+    """A loaded ONNX model that runs inference requests (frames) singly or in batches.
+
+    Batching is enabled only if a trial was faster and gave the same outputs, because some models
+    mix the rows of a batch.
+    """
 
     def __init__(self, session: Any) -> None:
         self._session = session
@@ -36,6 +48,7 @@ class FrameModel:
         self._batches: bool | None = None if is_open and self._inputs else False
 
     def run(self, frames: list[bytes]) -> Reply:
+        """Run the model on each frame, and return a reply that holds one reply per frame."""
         replies = self._as_batch(frames) if self._batches and len(frames) > 1 else None
         if replies is None:
             replies = [self._alone(frame) for frame in frames]
@@ -44,6 +57,7 @@ class FrameModel:
         return Reply(frames=tuple(replies), batches=self._batches)
 
     def _alone(self, frame: bytes) -> Reply:
+        """Run the model on one frame, returning any error in the reply."""
         try:
             feed = self._feed(frame)
             began = time.perf_counter_ns()
@@ -52,11 +66,11 @@ class FrameModel:
             return Reply(data=pack_tensors(outputs), compute_ns=compute_ns)
         except MeshError as error:
             return Reply(code=error.code, message=error.message)
-        except MemoryError:  # the frame's fault: it would end each replica that it is sent to
+        except MemoryError:  # fail only this frame, or its retries would take down every replica
             return Reply(code="memory-limit", message="this frame needs more than --memory-mb")
 
     def _as_batch(self, frames: list[bytes]) -> list[Reply] | None:
-        """None for frames that do not go together."""
+        """Run frames as one batch and return a reply for each, or None if that is not possible."""
         try:
             feeds = [self._feed(frame) for frame in frames]
             rows = [len(next(iter(feed.values()))) for feed in feeds]
@@ -73,9 +87,10 @@ class FrameModel:
             return None
 
     def _try_batch(self, frames: list[bytes], alone: list[Reply]) -> None:
+        """Decide whether to batch, by comparing a batched run with the single runs in `alone`."""
         if any(reply.code for reply in alone) or len({*frames}) == 1:
-            return  # equal frames would hide that a model mixes them
-        self._as_batch(frames)  # the first run of a shape allocates
+            return  # identical frames would not reveal a model that mixes the rows of a batch
+        self._as_batch(frames)  # warm up: the first run with a new shape allocates memory
         together = self._as_batch(frames)
         alone_ns = min(reply.compute_ns for reply in alone) * len(alone)
         self._batches = (
@@ -85,7 +100,7 @@ class FrameModel:
         )
 
     def _feed(self, frame: bytes) -> Arrays:
-        """Numbers take the type of their input, and a single sample gets its axis of batches."""
+        """Unpack a frame into model inputs, casting numbers and adding a missing batch axis."""
         feed = dict(select_inputs(self._session, unpack_tensors(frame)))
         for name, array in feed.items():
             if (node := self._inputs.get(name)) is not None:
@@ -95,7 +110,10 @@ class FrameModel:
 
 
 def _converted(array: Array, dtype: str | None) -> Array:
-    """To integers only if no value changes. Bytes stay: a picture may lack its scaling."""
+    """Cast a signed integer or float array to `dtype`; to integers only if no value changes.
+
+    Unsigned arrays are never cast, because they may be images that have not been normalised.
+    """
     if dtype is None or array.dtype == dtype or array.dtype.kind not in "if":
         return array
     with np.errstate(all="ignore"):
@@ -104,6 +122,7 @@ def _converted(array: Array, dtype: str | None) -> Array:
 
 
 def _are_close(first: bytes, second: bytes) -> bool:
+    """Return whether two packed outputs are equal, allowing for floating-point rounding."""
     pairs = zip(unpack_tensors(first).values(), unpack_tensors(second).values(), strict=True)
     return all(
         a.shape == b.shape

@@ -1,4 +1,4 @@
-"""What a worker and the programs it runs may use: memory, file sizes, time, an environment."""
+"""Sets the resource limits and the environment of a worker and of the programs that it runs."""
 
 from __future__ import annotations
 
@@ -16,9 +16,17 @@ from meshd.telemetry import telemetry_environment
 from protocols.types import SECOND
 
 FILES_MAX = 256
+"""Maximum number of file descriptors that a command may have open."""
+
 _NICE = 10
-_PR_SET_CHILD_SUBREAPER = 36  # linux/prctl.h
+"""The increment to a worker's nice value, which gives the daemon priority for the CPU."""
+
+_PR_SET_CHILD_SUBREAPER = 36
+"""The `prctl` option that makes a process adopt its orphaned descendants (linux/prctl.h)."""
+
 _STATUS = Path("/proc/self/status")
+"""The Linux file from which a process reads the size of its own data segment."""
+
 _NO_MEMORY = (
     "memoryerror",
     "bad_alloc",
@@ -29,13 +37,14 @@ _NO_MEMORY = (
     "memory exhausted",
     "out of memory",
 )
-"""What programs and libraries write, in any case, when an allocation fails."""
+"""Phrases, in lower case, that programs and libraries print when an allocation fails."""
 
 
 def prepare_process() -> None:
-    """Lower the priority of this process: nice, first to be killed when memory is short, no cores.
+    """Lower this process's CPU priority and disable its core dumps.
 
-    On Linux it adopts its orphaned descendants, so that a command cannot leave one behind.
+    On Linux, also make it a preferred victim of the OOM killer, and a subreaper that adopts
+    orphaned descendants, so that a command cannot leave processes behind.
     """
     os.nice(_NICE)
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
@@ -62,11 +71,11 @@ def environment(folder: Path) -> dict[str, str]:
 
 @contextmanager
 def memory(size: int) -> Iterator[None]:
-    """Let this process allocate `size` bytes more than it holds; beyond that, allocations fail.
+    """Limit this process to allocating `size` more bytes while the context is active.
 
-    RLIMIT_DATA counts private writable memory (getrlimit(2), since Linux 4.7), not reservations of
-    address space as RLIMIT_AS does. On other systems only the pool's check of resident
-    memory applies.
+    The limit is RLIMIT_DATA, which since Linux 4.7 counts private writable memory (getrlimit(2)).
+    RLIMIT_AS would also count reserved address space. On other systems this does nothing, and only
+    the pool's check of resident memory applies.
     """
     held = _data_bytes()
     if held is None:
@@ -83,7 +92,10 @@ def memory(size: int) -> Iterator[None]:
 
 @contextmanager
 def file_size(size: int) -> Iterator[None]:
-    """No file that this process writes grows beyond `size`, plus a byte that shows the excess."""
+    """Limit each file that this process writes to `size` + 1 bytes while the context is active.
+
+    The extra byte lets the caller detect that `size` was exceeded.
+    """
     before, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
     soft = size + 1
     resource.setrlimit(resource.RLIMIT_FSIZE, (soft if hard < 0 else min(soft, hard), hard))
@@ -94,22 +106,23 @@ def file_size(size: int) -> Iterator[None]:
 
 
 def for_command(shard: RunShard) -> dict[int, int]:
-    """The rlimits of a command, soft and hard alike, inherited by all it starts.
+    """Return the rlimits for a shard's command, which its subprocesses inherit.
 
-    Processes are not limited: RLIMIT_NPROC counts all of the user's, the daemon's included.
+    The number of processes is not limited, because RLIMIT_NPROC counts all of the user's processes,
+    including the daemon.
     """
     cores = os.cpu_count() or 1
-    # macOS refuses a limit below what a process has mapped: on arm64 384 GiB from its start.
+    # macOS rejects a limit below what a process has mapped, which on arm64 is 384 GiB at startup.
     data = {resource.RLIMIT_DATA: shard.memory_bytes} if sys.platform == "linux" else {}
     return data | {
-        resource.RLIMIT_FSIZE: shard.output_bytes_max + 1,  # one more shows that it was too much
+        resource.RLIMIT_FSIZE: shard.output_bytes_max + 1,  # the extra byte reveals an overrun
         resource.RLIMIT_CPU: (shard.wall_ns * cores) // SECOND + 1,
         resource.RLIMIT_NOFILE: FILES_MAX,
     }
 
 
 def apply(rlimits: dict[int, int]) -> None:
-    """Set soft and hard limits of this process, none above the hard limit it has."""
+    """Set this process's soft and hard rlimits, capping each at the current hard limit."""
     for name, value in rlimits.items():
         hard = resource.getrlimit(name)[1]
         value = value if hard < 0 else min(value, hard)
@@ -117,17 +130,18 @@ def apply(rlimits: dict[int, int]) -> None:
 
 
 def out_of_memory(size: int) -> tuple[str, str]:
-    """The code and message of a shard that needs more than `size` bytes."""
+    """Return the error code and message for a shard that needs more than `size` bytes."""
     return "memory-limit", f"it needs more than its limit of {size / 1e6:.0f} MB of memory"
 
 
 def is_out_of_memory(text: str) -> bool:
-    """Whether this error output is that of a program whose allocation failed."""
+    """Return whether a program's error output mentions a failed memory allocation."""
     lower = text.lower()
     return any(sign in lower for sign in _NO_MEMORY)
 
 
 def _data_bytes() -> int | None:
+    """Return the memory that counts towards this process's RLIMIT_DATA, or None if unknown."""
     if sys.platform != "linux":
         return None
     kilobytes = _STATUS.read_bytes().partition(b"VmData:")[2].partition(b"kB")[0]

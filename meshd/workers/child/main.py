@@ -1,7 +1,7 @@
-"""One worker process: `python -P -m meshd.workers.child.main`, started and killed by the pool.
+"""The entry point of a worker process, which the pool starts and kills.
 
-It runs the shards of the assignments on stdin, one after the other, and answers on stdout
-(`meshd/workers/pipe.py`). The pool enforces the limit of wall-clock time.
+The worker reads assignments from stdin, runs their shards one at a time, and replies on stdout (see
+`meshd/workers/pipe.py`). The pool enforces the wall-clock limit.
 """
 
 from __future__ import annotations
@@ -32,12 +32,13 @@ from protocols.errors import MeshError
 from protocols.jobspec import CPU
 
 MESSAGE_CHARS_MAX = 1000
+"""Maximum length of a failed shard's error message. A longer message keeps only its end."""
 
 
 def main() -> None:
-    """Serve until stdin ends."""
+    """Report readiness, then run assignments until stdin is closed."""
     limits.prepare_process()
-    # Libraries that print must not corrupt the answers: these move away from descriptor 1.
+    # Reply on a copy of stdout and send descriptor 1 to stderr, so prints cannot corrupt replies.
     stdout = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
     worker = Worker(Path.cwd())
@@ -54,7 +55,10 @@ def _send(stdout: BinaryIO, finished: ShardFinished) -> None:
 
 
 def _read_stdin(assignments: queue.SimpleQueue[Assignment]) -> None:
-    """Queue assignments. When stdin ends the daemon is gone: exit at once, with all descendants."""
+    """Queue assignments from stdin; when it closes, kill all descendants and exit at once.
+
+    A closed stdin means that the daemon has died or is stopping this worker.
+    """
     status = 1
     try:
         for assignment in read_assignments(sys.stdin.buffer):
@@ -62,13 +66,13 @@ def _read_stdin(assignments: queue.SimpleQueue[Assignment]) -> None:
         status = 0
     except msgspec.DecodeError as error:
         sys.stderr.write(f"an assignment cannot be read: {error}\n")
-    finally:  # whatever was raised: a worker that no longer reads could not be stopped
+    finally:  # exit on any error, because a worker that stops reading cannot be told to stop
         command.kill_descendants()
         os._exit(status)
 
 
 class Worker:
-    """Runs one assignment at a time; keeps recently used models loaded."""
+    """Runs one shard at a time, and caches recently used models and WebAssembly modules."""
 
     def __init__(self, scratch: Path) -> None:
         self._run_folder = RunFolder(scratch / RUN_FOLDER)
@@ -76,7 +80,10 @@ class Worker:
         self._modules = WasmRunner()
 
     def run(self, assignment: Assignment) -> ShardFinished:
-        """Run a shard and report its end. What is raised past here is a crash."""
+        """Run a shard and return its result, with an error code if it failed.
+
+        Any exception that escapes from here crashes the worker.
+        """
         shard = assignment.shard
         output = Path(assignment.output)
         blobs = ShardBlobs(assignment.files, shard.options.parts)
@@ -95,7 +102,7 @@ class Worker:
             finished = replace(finished, output_bytes=size, data=data)
         except MeshError as error:
             finished = ShardFinished(shard.run, error.code, error.message[-MESSAGE_CHARS_MAX:])
-        except OSError as error:  # the disk: malformed inputs are MeshErrors
+        except OSError as error:  # a disk error, since malformed inputs raise MeshError
             message = f"a worker cannot read or write: {error}"
             finished = ShardFinished(shard.run, "store-failed", message)
         except MemoryError:
@@ -113,13 +120,13 @@ class Worker:
             raise MeshError("bad-input", "an onnx shard needs a model and an input")
 
         def model_file() -> Path:
-            """In a folder with its own files alone, since it can read what is beside it."""
+            """Copy the model and its files to their own folder, since a model can read siblings."""
             for path, cid in shard.files:
                 blobs.copy([cid], folder / "model" / path)
             return blobs.copy([model], folder / "model" / f"{model}.onnx")
 
         choices = choose_accelerators(wanted, assignment.accelerators)
-        # Drivers map far more than they use: there the pool's check of resident memory must do.
+        # GPU drivers map far more than they use, so rely on the pool's check of resident memory.
         with limits.memory(shard.memory_bytes) if choices == (CPU,) else nullcontext():
             inputs = [blobs.whole(cid, folder) for cid in shard.inputs]
             outputs = self._models.run((model, shard.files), model_file, inputs, choices)
@@ -129,7 +136,7 @@ class Worker:
         return ShardFinished(shard.run, "ok", sketch=sketch, accelerator=used)
 
     def _run_program(self, shard: RunShard, blobs: ShardBlobs, output: Path) -> None:
-        """A command or a WebAssembly module, in a folder of its own."""
+        """Run a command or a WebAssembly module in the run folder, with its result in `output`."""
         folder = self._run_folder
         try:
             folder.prepare(shard, blobs)
@@ -143,7 +150,7 @@ class Worker:
                 )
             folder.collect(shard, output)
         except MeshError:
-            folder.check(shard, output)  # a full output explains more than the error it led to
+            folder.check(shard, output)  # prefer "output-limit" to the failure that it caused
             raise
 
 

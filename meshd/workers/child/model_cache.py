@@ -1,4 +1,4 @@
-"""Loaded models, kept for the next shard of the same model: bounded by count and bytes."""
+"""An LRU cache that keeps models loaded between shards, bounded by count and by size."""
 
 from __future__ import annotations
 
@@ -8,12 +8,17 @@ from typing import Generic, TypeVar
 T = TypeVar("T")
 
 MODELS_MAX = 4
+"""Default maximum number of models in a worker's cache."""
+
 BYTES_MAX = 512 << 20
-"""Of model files; they take about as much memory. A single one may be larger."""
+"""Default limit on the total file size of cached models, which approximates their memory use.
+
+A single model that exceeds the limit is still cached, alone.
+"""
 
 
 class ModelCache(Generic[T]):
-    """The least recently used goes first."""
+    """A cache of loaded models that evicts the least recently used model first."""
 
     def __init__(self, models_max: int = MODELS_MAX, bytes_max: int = BYTES_MAX) -> None:
         self.models_max = models_max
@@ -24,6 +29,7 @@ class ModelCache(Generic[T]):
         return key in self._models
 
     def get(self, key: Hashable) -> T | None:
+        """Return the cached model and mark it as most recently used, or return None."""
         entry = self._models.pop(key, None)
         if entry is None:
             return None
@@ -31,6 +37,7 @@ class ModelCache(Generic[T]):
         return entry[0]
 
     def keep(self, key: Hashable, model: T, size: int) -> None:
+        """Add a model of `size` bytes, evicting older models to make room."""
         self._models.pop(key, None)
         while self._models and (
             len(self._models) >= self.models_max

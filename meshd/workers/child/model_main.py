@@ -1,4 +1,4 @@
-"""A resident worker: opens one model, and answers calls until its daemon closes the socket."""
+"""The entry point of a model worker, which loads one model and serves calls from its daemon."""
 
 from __future__ import annotations
 
@@ -29,20 +29,23 @@ from protocols.jobspec import ANY_ACCELERATOR, CPU
 
 
 class _ModelHost:
+    """The state of a model worker: its loaded model and its memory limit."""
+
     def __init__(self) -> None:
         self._model: Any = None
         self._memory_bytes = 0
         self._limits = ExitStack()
 
     def answer(self, call: Call) -> Reply:
+        """Execute a call and return its reply, which carries an error code if the call failed."""
         try:
-            return self._carry_out(call)
+            return self._dispatch(call)
         except MeshError as error:
             return Reply(error.code, error.message)
         except MemoryError:
             return Reply(*limits.out_of_memory(self._memory_bytes))
 
-    def _carry_out(self, call: Call) -> Reply:
+    def _dispatch(self, call: Call) -> Reply:
         reply: Reply
         match call:
             case OpenModel():
@@ -62,7 +65,10 @@ class _ModelHost:
         return reply
 
     def _open(self, call: OpenModel) -> Reply:
-        """Each kind imports its own libraries: a satellite needs no tokenizer."""
+        """Load a model or vocabulary, importing only the libraries that its kind needs.
+
+        A satellite that only runs a stage therefore needs no tokenizer installed.
+        """
         self._memory_bytes = call.memory_bytes
         path = Path(call.path)
         if call.kind == "vocabulary":
@@ -75,9 +81,9 @@ class _ModelHost:
         from meshd.workers.child.frame_model import FrameModel
         from meshd.workers.child.onnx import choose_accelerators, first_session
 
-        offered = call.accelerators if call.kind == "onnx" else ()  # caches are in main memory
+        offered = call.accelerators if call.kind == "onnx" else ()  # KV caches live in CPU memory
         choices = choose_accelerators(ANY_ACCELERATOR, offered)
-        if choices == (CPU,):  # drivers map far more than they use
+        if choices == (CPU,):  # GPU drivers map far more than they use, so they get no rlimit
             self._limits.enter_context(limits.memory(call.memory_bytes))
         session = first_session(path, choices)
         is_whole = call.kind == "onnx"
@@ -86,15 +92,16 @@ class _ModelHost:
 
 
 def main() -> None:
+    """Serve calls on the socket that is stdin, until the daemon closes it."""
     resource.setrlimit(resource.RLIMIT_CORE, (0, 0))
-    resident = _ModelHost()
+    host = _ModelHost()
     reader = DelimitedReader(CALL_BYTES_MAX)
     calls: msgspec.msgpack.Decoder[Call] = msgspec.msgpack.Decoder(Call)
     with socket.socket(fileno=0) as channel, suppress(ConnectionError):
         channel.setblocking(True)
         while data := channel.recv(1 << 18):
             for call in reader.feed(data):
-                reply = resident.answer(calls.decode(call))
+                reply = host.answer(calls.decode(call))
                 channel.sendall(delimited(msgspec.msgpack.encode(reply)))
 
 

@@ -1,4 +1,4 @@
-"""ONNX models on one CPU thread or an accelerator: loaded once, the same output for one input."""
+"""Loads and runs ONNX models deterministically, on one CPU thread or on an accelerator."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from protocols.features import best_first
 from protocols.jobspec import ANY_ACCELERATOR, CPU
 
 _NPZ_BYTES_PER_ARRAY = 1024
-"""More than the headers of one array in an .npz take, unless its name is very long."""
+"""Upper estimate of the header bytes per array in an .npz file, barring very long names."""
 REFUSALS = (
     bindings.EPFail,
     bindings.Fail,
@@ -35,10 +35,11 @@ REFUSALS = (
     TypeError,
     ValueError,
 )
+"""The exceptions that onnxruntime raises for an invalid model or input."""
 
 
 class OnnxRunner:
-    """Keeps the models used last loaded."""
+    """Runs ONNX shards, and caches the sessions of recently used models."""
 
     def __init__(self) -> None:
         self._sessions: ModelCache[Any] = ModelCache()
@@ -50,10 +51,17 @@ class OnnxRunner:
         sources: Sequence[Path],
         accelerators: tuple[str, ...] = (CPU,),
     ) -> ModelOutputs:
-        """Run a model on those arrays of its inputs that it names, on the first accelerator that
-        loads it.
+        """Run a model on the arrays in the input files, and return its outputs.
 
-        Raises MeshError "bad-model", "no-accelerator" or "bad-input", and MemoryError.
+        Args:
+            key: The identity of the model in the session cache.
+            model_file: Returns the model's path. It is called only on a cache miss.
+            sources: The .npy or .npz input files. Arrays that the model does not name are ignored.
+            accelerators: The accelerators to try in order; the first that loads the model is used.
+
+        Raises:
+            MeshError: "bad-model", "no-accelerator" or "bad-input".
+            MemoryError: If an allocation fails.
         """
         arrays_by_name = arrays.concatenate([arrays.read(source) for source in sources])
         session = self._session(key, model_file, accelerators)
@@ -73,12 +81,18 @@ class OnnxRunner:
 
 
 def run_session(session: Any, feed: dict[str, Array]) -> dict[str, Array]:
-    """The outputs by name. Raises MeshError "bad-input" or "bad-model", and MemoryError."""
+    """Run an onnxruntime session on the inputs in `feed`, and return its outputs by name.
+
+    Raises:
+        MeshError: "bad-input" if the model rejects the inputs, or "bad-model" if an output cannot
+            be converted to an array.
+        MemoryError: If an allocation fails.
+    """
     try:
         values = session.run(None, feed)
     except REFUSALS as error:
         _raise_if_memory(error)
-        # Mostly a name, type or shape the model does not take; the message says which.
+        # Usually an input has the wrong name, type or shape; onnxruntime's message says which.
         message = f"the model cannot run on this input: {_one_line(error)}"
         raise MeshError("bad-input", message) from None
     outputs: dict[str, Array] = {}
@@ -88,6 +102,7 @@ def run_session(session: Any, feed: dict[str, Array]) -> dict[str, Array]:
 
 
 def first_session(model: Path, accelerators: Sequence[str]) -> Any:
+    """Load a model on the first of `accelerators` that works, or raise the last one's error."""
     for accelerator in accelerators[:-1]:
         with suppress(MeshError):
             return load_session(model, accelerator)
@@ -95,12 +110,18 @@ def first_session(model: Path, accelerators: Sequence[str]) -> Any:
 
 
 def choose_accelerators(wanted: str, offered: Sequence[str]) -> tuple[str, ...]:
-    """Those to try for a job, in order."""
+    """Return the accelerators to try, in order, for a job that asks for `wanted`.
+
+    For "any" these are the `offered` ones, best first, and then the CPU.
+    """
     return (*best_first(offered), CPU) if wanted == ANY_ACCELERATOR else (wanted,)
 
 
 def working_accelerators() -> list[str]:
-    """Those that load a model here: a build lists its providers also without their devices."""
+    """Return the accelerators that can load a test model on this machine, best first.
+
+    The test is needed because onnxruntime lists its providers even if their devices are absent.
+    """
     from onnx import parser
 
     text = (
@@ -116,24 +137,33 @@ def working_accelerators() -> list[str]:
 
 
 def _providers() -> dict[str, str]:
-    """Those of this build by their short names. Azure's is a client of web services: left out."""
+    """Return the execution providers of this onnxruntime build, keyed by short name.
+
+    Azure's provider is omitted, because it is a client for web services.
+    """
     available = onnxruntime.get_available_providers()
     return {_accelerator_of(name): name for name in available if not name.startswith("Azure")}
 
 
 def _accelerator_of(provider: str) -> str:
+    """Return a provider's short name: "cuda" for "CUDAExecutionProvider"."""
     return provider.removesuffix("ExecutionProvider").lower()
 
 
 @dataclass(frozen=True, slots=True)
 class ModelOutputs:
-    """The outputs of a model by name, in the model's order."""
+    """A model's output arrays by name, in the model's order, and the accelerator that ran it."""
 
     arrays: dict[str, Array]
     accelerator: str = CPU
 
     def write(self, target: Path, bytes_max: int) -> None:
-        """Write an .npz. Raises MeshError "output-limit" before it writes too much."""
+        """Write the outputs to `target` as an .npz file.
+
+        Raises:
+            MeshError: "output-limit", before anything is written, if the file might exceed
+                `bytes_max`.
+        """
         size = sum(array.nbytes + _NPZ_BYTES_PER_ARRAY for array in self.arrays.values())
         if size > bytes_max:
             exact = sum(array.nbytes for array in self.arrays.values())
@@ -143,9 +173,9 @@ class ModelOutputs:
 
 
 def select_inputs(session: Any, arrays_by_name: dict[str, Array]) -> dict[str, Array]:
-    """The arrays that a model names; an array without a name becomes its first missing input.
+    """Return the arrays that the model has inputs for; an unnamed array fills the first gap.
 
-    Others are left out: a stage also receives arrays that only later stages read.
+    Other arrays are dropped, because a job stage also receives arrays that only later stages read.
     """
     needed = [node.name for node in session.get_inputs()]
     known = {*needed, *(node.name for node in session.get_overridable_initializers())}
@@ -153,22 +183,31 @@ def select_inputs(session: Any, arrays_by_name: dict[str, Array]) -> dict[str, A
     missing = [name for name in needed if name not in selected]
     if "" in arrays_by_name and missing:
         selected[missing[0]] = arrays_by_name[""]
-    # Where no name fits, the error of the model lists its names.
+    # If no name matches, pass every array, so that onnxruntime's error lists the expected names.
     return arrays_by_name if needed and not selected else selected
 
 
 def load_session(
     model: bytes | Path, accelerator: str = CPU, *, packed: bool = True, weights: Path | None = None
 ) -> Any:
-    """A session of onnxruntime. Raises MeshError "bad-model" or "no-accelerator".
+    """Load an ONNX model into a deterministic, single-threaded onnxruntime session.
 
-    Packed weights run faster and take twice as long to load. External weights are read below the
-    model's folder, or below `weights`, and nowhere else.
+    Args:
+        model: The serialised model, or its path.
+        accelerator: The short name of the execution provider to use.
+        packed: Whether to prepack the weights, which runs faster but doubles the load time.
+        weights: The folder with the model's external weights; by default the model's own. Weights
+            outside that folder are never read.
+
+    Raises:
+        MeshError: "bad-model" if the model is invalid, or "no-accelerator" if the accelerator
+            cannot be used.
+        MemoryError: If an allocation fails.
     """
     options = onnxruntime.SessionOptions()
     options.intra_op_num_threads = 1
     options.inter_op_num_threads = 1
-    options.enable_cpu_mem_arena = False  # memory is freed when a shard ends
+    options.enable_cpu_mem_arena = False  # without an arena, memory is freed after each shard
     options.use_deterministic_compute = True
     options.log_severity_level = 4
     if not packed:
@@ -183,9 +222,9 @@ def load_session(
         session = onnxruntime.InferenceSession(model, options, providers=providers)
     except REFUSALS as error:
         _raise_if_memory(error)
-        message = f"onnxruntime does not take the model: {_one_line(error)}"
+        message = f"onnxruntime cannot load the model: {_one_line(error)}"
         raise MeshError("bad-model", message) from None
-    if _accelerator_of(session.get_providers()[0]) != accelerator:  # it falls back by itself
+    if _accelerator_of(session.get_providers()[0]) != accelerator:  # it fell back silently
         message = (
             f"{accelerator!r} does not start on the node, whose onnxruntime has {', '.join(known)}"
         )
@@ -195,9 +234,12 @@ def load_session(
 
 
 def _as_arrays(name: str, value: object) -> dict[str, Array]:
-    """An output. A map for each row, as classifiers give, is a table and its column names."""
+    """Convert one model output to named arrays.
+
+    A list of maps, as classifiers return, becomes a table and an array of its column names.
+    """
     if isinstance(value, np.ndarray):
-        # Text comes as objects; as fixed-width text it is written without pickle.
+        # Strings arrive as objects. Fixed-width strings can be written without pickle.
         return {name: value.astype(np.str_) if value.dtype.kind == "O" else value}
     if isinstance(value, list) and value and isinstance(value[0], dict):
         columns = sorted(value[0])

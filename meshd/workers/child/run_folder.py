@@ -1,4 +1,4 @@
-"""The folder of one shard that is a program: its inputs and files, and what it leaves there."""
+"""Manages the folder in which a command or WebAssembly shard runs: its inputs and results."""
 
 from __future__ import annotations
 
@@ -17,27 +17,39 @@ from meshd.workers.child.shard_blobs import ShardBlobs
 from protocols.errors import MeshError
 
 RUN_FOLDER = "run"
+"""Name of the folder, inside a worker's scratch folder, that holds the current shard's files."""
+
 STDERR_FILE = "said"
-"""Both in the worker's own folder. The pool reads the program's standard error as it grows."""
+"""Name of the file, in a worker's scratch folder, that captures the program's stderr.
+
+The pool reads the file as it grows.
+"""
 
 RESERVED_NAMES = ("in", "files", "out")
+"""The subfolders that meshd creates in every program's working directory."""
 
 _PROGRAM_HEADS = (b"#!", b"\x7fELF", b"\xcf\xfa\xed\xfe", b"\xca\xfe\xba\xbe")
-"""Scripts, and binaries of Linux and macOS."""
+"""The magic bytes of executable files: `#!` scripts, and ELF and Mach-O binaries."""
 
 _COPIED_BYTES_MAX = 256 << 20
+"""Size above which a job's file is hard-linked into the working directory instead of copied."""
+
 _TAIL_BYTES = 2000
+"""Maximum number of bytes from the end of a program's stderr that an error message quotes."""
+
 _TAIL_LINES = 5
+"""Maximum number of lines from the end of a program's stderr that an error message quotes."""
 
 
 @dataclass(frozen=True)
 class RunFolder:
-    """A program starts in `work`.
+    """The files of one run of a program. Its working directory, `work`, has this layout:
 
-    - in/0, in/1, ...: its inputs, where there are several; in/state: the state to resume from
-    - files/: the files of the job; a command also finds them by their own paths
-    - out/result: its output, in place of standard output; out/state: the state it has saved, moved
-      there in one step
+    - `in/0`, `in/1`, ...: the inputs, if there are several.
+    - `in/state`: the checkpoint to resume from.
+    - `files/`: the job's files. A command also finds them at their own relative paths.
+    - `out/result`: the output, if the program writes it here instead of to stdout.
+    - `out/state`: the program's latest checkpoint, which it must replace atomically.
     """
 
     folder: Path
@@ -48,21 +60,24 @@ class RunFolder:
 
     @cached_property
     def stdin(self) -> Path:
-        """All inputs, concatenated."""
+        """The file that is the program's stdin: all of its inputs, concatenated."""
         return self.folder / "stdin"
 
     @cached_property
     def stderr(self) -> Path:
-        """Beside the folder, since the pool reads it after the folder is emptied."""
+        """The file that captures the program's stderr.
+
+        It is outside the run folder, because the pool reads it after that folder has been cleared.
+        """
         return self.folder.with_name(STDERR_FILE)
 
     @cached_property
     def state(self) -> Path:
-        """Where the program saves its state while it runs."""
+        """The path at which the running program saves its checkpoint."""
         return self.work / "out" / "state"
 
     def prepare(self, shard: RunShard, blobs: ShardBlobs) -> None:
-        """Copy inputs and files: a program may change its own."""
+        """Copy the shard's inputs, checkpoint and files here, so the program may modify them."""
         for name in RESERVED_NAMES:
             if not os.access(f"{self.work}/{name}", os.F_OK):
                 self.work.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -84,20 +99,24 @@ class RunFolder:
                 _duplicate(file, self.work / path)
 
     def clear(self) -> None:
-        """Remove all that a run has left. The empty folders stay: removing one may take 4 ms."""
+        """Delete the run's files. The standard folders stay, since removing one can take 4 ms."""
         try:
             _clear(str(self.folder), {"work": {name: {} for name in RESERVED_NAMES}})
         except OSError:
             shutil.rmtree(self.folder, ignore_errors=True)
 
     def collect(self, shard: RunShard, target: Path) -> None:
-        """Leave the output in `target`: out/result replaces standard output. Raises as `check`."""
+        """Check the output's size, then copy `out/result`, if it exists, over stdout in `target`.
+
+        Raises:
+            MeshError: "output-limit" as in `check`.
+        """
         self.check(shard, target)
         if self._result is not None:
             shutil.copyfile(self._result, target, follow_symlinks=False)
 
     def check(self, shard: RunShard, target: Path) -> None:
-        """Raises MeshError "output-limit"."""
+        """Raise MeshError "output-limit" if the output or another file hit the output limit."""
         written = [target] if self._result is None else [target, self._result]
         if any(path.exists() and path.stat().st_size > shard.output_bytes_max for path in written):
             message = f"it wrote more than its limit of {shard.output_bytes_max} bytes"
@@ -110,14 +129,16 @@ class RunFolder:
             raise MeshError("output-limit", message)
 
     def _truncated_file(self, size: int, given: Container[str]) -> str:
-        """A file of exactly the size beyond which none can grow; larger ones are moved inputs."""
+        """Return the name of a file that was cut off by the file size limit `size`, or "".
+
+        Such a file has exactly that size. A larger one can only be an input that was moved. Files
+        named in `given` came with the job and are skipped.
+        """
         for folder, inner, names in os.walk(self.work):
             if folder == str(self.work):
                 inner[:] = set(inner) - {"in", "files"}
             for path in (Path(folder) / name for name in names):
-                with contextlib.suppress(
-                    OSError
-                ):  # in a folder that the program has made unreadable
+                with contextlib.suppress(OSError):  # the program may have made it unreadable
                     name = str(path.relative_to(self.work))
                     if path.lstat().st_size == size and name not in given:
                         return name
@@ -128,10 +149,10 @@ class RunFolder:
         if not os.access(name := f"{self.work}/out/result", os.F_OK):
             return None
         path = Path(name)
-        return path if path.is_file() and not path.is_symlink() else None  # a link leads anywhere
+        return path if path.is_file() and not path.is_symlink() else None  # symlinks could escape
 
     def stderr_tail(self) -> str:
-        """The last lines of standard error behind ": "; "" if there are none."""
+        """Return the last lines of stderr prefixed with ": " for an error message, or ""."""
         with self.stderr.open("rb") as file:
             file.seek(max(0, self.stderr.stat().st_size - _TAIL_BYTES))
             lines = file.read().decode("utf-8", "replace").strip().splitlines()
@@ -139,7 +160,7 @@ class RunFolder:
 
 
 def _clear(folder: str, kept: dict[str, Any]) -> None:
-    """Empty it, but for a tree of folders as far as these are as they were made."""
+    """Empty `folder`, keeping the tree of subfolders in `kept` unless their modes have changed."""
     for entry in list(os.scandir(folder)):
         mode = entry.stat(follow_symlinks=False).st_mode
         if entry.name in kept and mode & ~stat.S_ISGID == stat.S_IFDIR | 0o700:
@@ -152,13 +173,19 @@ def _clear(folder: str, kept: dict[str, Any]) -> None:
 
 
 def is_program(path: Path) -> bool:
-    """Whether a kernel would run it. A job carries no modes: release 0.1.0 would refuse them."""
+    """Return whether a file starts like a script or binary that the kernel can execute.
+
+    The content decides because jobs carry no file modes, which release 0.1.0 would reject.
+    """
     with path.open("rb") as file:
         return file.read(4).startswith(_PROGRAM_HEADS)
 
 
 def _duplicate(file: Path, target: Path) -> None:
-    """A copy, so that `sort files/x > x` works; a hard link where that would take long."""
+    """Copy `file` to `target`, or hard-link it if it is too large to copy quickly.
+
+    A real copy lets a command such as `sort files/x > x` work.
+    """
     target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     if file.stat().st_size > _COPIED_BYTES_MAX:
         target.hardlink_to(file)

@@ -1,4 +1,4 @@
-"""The blobs of one shard as files: a large file is its parts, one behind the other."""
+"""Gives a worker a shard's blobs as files, reassembling large files from their parts."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from protocols.types import Cid
 
 @dataclass(frozen=True, slots=True)
 class ShardBlobs:
-    """Finds the blobs of a shard, and joins the parts of large files."""
+    """The paths of a shard's blobs, and the list of parts of each file that was split."""
 
     paths: Mapping[Cid, str]
     parts: Parts
 
     def copy(self, cids: Iterable[Cid], target: Path) -> Path:
-        """Write these files into one."""
+        """Concatenate the files with these CIDs into `target`, and return `target`."""
         target.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with target.open("wb") as joined:
             for part in (part for cid in cids for part in self.parts.get(cid, (cid,))):
@@ -28,5 +28,8 @@ class ShardBlobs:
         return target
 
     def whole(self, cid: Cid, folder: Path) -> Path:
-        """A file to read: that of the store, or a large one joined in `folder`."""
+        """Return a path from which the complete file can be read; the caller must not modify it.
+
+        This is the blob store's own file, unless the file is split and must be joined in `folder`.
+        """
         return self.copy([cid], folder / cid) if cid in self.parts else Path(self.paths[cid])

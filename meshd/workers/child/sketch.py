@@ -1,4 +1,7 @@
-"""Makes the sketch of an output (`protocols/sketch.py`) from the arrays of a model."""
+"""Computes the sketch of a model's output, with which two outputs can be compared approximately.
+
+`protocols/sketch.py` defines sketches and the comparison.
+"""
 
 from __future__ import annotations
 
@@ -12,10 +15,14 @@ from meshd.workers.child.arrays import Array
 from protocols.sketch import SKETCHED_ARRAYS_MAX, SUMS, ArraySketch, Sketch
 
 _PART_VALUES = 65_536
+"""Number of array values that are sketched at a time, which bounds temporary memory."""
 
 
 def sketch_of(arrays: Mapping[str, Array]) -> Sketch | None:
-    """None where there are too many arrays: then outputs must be equal."""
+    """Return a sketch of `arrays`: random projections of the floats, and a hash of the rest.
+
+    Returns None if there are too many floating-point arrays. Outputs must then be exactly equal.
+    """
     exact = hashlib.blake2b(digest_size=16)
     sketches = []
     for name, array in arrays.items():
@@ -29,13 +36,16 @@ def sketch_of(arrays: Mapping[str, Array]) -> Sketch | None:
 
 
 def _sketched(values: NDArray[np.float64], exact: hashlib.blake2b) -> ArraySketch:
+    """Return the norm and random projections of `values`; hash non-finite ones into `exact`."""
     sums = np.zeros(SUMS)
     squares = 0.0
     for begin in range(0, values.size, _PART_VALUES):
         part = values[begin : begin + _PART_VALUES]
-        odd = np.flatnonzero(~np.isfinite(part))
-        if odd.size:  # their places and values
-            exact.update((odd + begin).astype("<i8").tobytes() + str(part[odd].tolist()).encode())
+        special = np.flatnonzero(~np.isfinite(part))
+        if special.size:  # NaNs and infinities must match exactly, so hash their indices and values
+            exact.update(
+                (special + begin).astype("<i8").tobytes() + str(part[special].tolist()).encode()
+            )
             part = np.where(np.isfinite(part), part, 0.0)
         sums += signs(np.arange(begin, begin + part.size, dtype=np.uint64)) @ part
         squares += float(part @ part)
@@ -43,7 +53,10 @@ def _sketched(values: NDArray[np.float64], exact: hashlib.blake2b) -> ArraySketc
 
 
 def signs(places: NDArray[np.uint64]) -> NDArray[np.float64]:
-    """The sign of each place in each sum, (SUMS, n): a bit of its hash (SplitMix64) each."""
+    """Return the pseudo-random sign (+1 or -1) of each array index in each projection.
+
+    The shape is (SUMS, n). Each sign is one bit of the index's SplitMix64 hash.
+    """
     mixed = (places + np.uint64(1)) * np.uint64(0x9E3779B97F4A7C15)
     mixed = (mixed ^ (mixed >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
     mixed = (mixed ^ (mixed >> np.uint64(27))) * np.uint64(0x94D049BB133111EB)

@@ -1,7 +1,8 @@
-"""Named arrays as the bytes of a frame or an answer: msgpack, quicker to read than an .npz.
+"""Encodes the named arrays of an inference request or response, which is called a frame.
 
-It is an array of `[name, dtype, shape, data]`: the dtype as NumPy writes it (`<f4`), the data in C
-order. The name "" stands for the model's only input.
+The encoding is msgpack, which is faster to read than .npz. It is a list of `[name, dtype, shape,
+data]`, with the dtype in NumPy's notation (`<f4`) and the data in C order. The name "" stands for
+the model's only input.
 """
 
 from __future__ import annotations
@@ -17,30 +18,40 @@ from protocols.errors import MALFORMED, InputError
 from protocols.serve import TENSORS_BYTES_MAX
 
 _KINDS = "biufcSU"
+"""The NumPy dtype kinds allowed in a frame: booleans, numbers and strings."""
 
 _decoder = msgspec.msgpack.Decoder(list[tuple[str, str, tuple[int, ...], bytearray]])
 
 
 def pack_tensors(arrays: Mapping[str, Any]) -> bytes:
-    """Raises InputError "bad-input"."""
+    """Encode named arrays, or values that convert to arrays, as the bytes of one frame.
+
+    Raises:
+        InputError: "bad-input" if a value is not an array of numbers or text, or the result exceeds
+            `TENSORS_BYTES_MAX`.
+    """
     rows = []
     for name, value in arrays.items():
         try:
             array = np.asarray(value)
         except ValueError as error:
-            raise InputError("bad-input", f"a frame is no array: {error}") from None
+            raise InputError("bad-input", f"a frame is not an array: {error}") from None
         if array.dtype.kind not in _KINDS:
             raise InputError("bad-input", f"a frame holds {array.dtype}, not numbers or text")
         rows.append((name, array.dtype.str, array.shape, array.tobytes()))
     data = msgspec.msgpack.encode(rows)
     if len(data) > TENSORS_BYTES_MAX:
-        message = f"these arrays have {len(data):,} bytes; {TENSORS_BYTES_MAX:,} fit one frame"
+        message = f"these arrays have {len(data):,} bytes; a frame's limit is {TENSORS_BYTES_MAX:,}"
         raise InputError("bad-input", message)
     return data
 
 
 def unpack_tensors(data: bytes) -> dict[str, Array]:
-    """Raises InputError "bad-input"."""
+    """Decode the bytes of a frame into named arrays in native byte order.
+
+    Raises:
+        InputError: "bad-input" if the data is malformed or holds anything but numbers and text.
+    """
     try:
         rows = _decoder.decode(data)
         arrays = {name: np.frombuffer(raw, kind).reshape(shape) for name, kind, shape, raw in rows}

@@ -1,9 +1,12 @@
-"""WebAssembly on one CPU thread: WASI preview 1 and 2, no network, only the shard's files.
+"""Runs WebAssembly shards on one CPU thread, with WASI preview 1 or 2 and no network access.
 
-A module reads its input from standard input, its arguments behind the name "main.wasm", several
-inputs as /in/0, /in/1, ..., and the job's files below /files or by their own paths, all read-only.
-Its output is what it writes to /out/result, or else to standard output. NaNs are canonical, so the
-output has the same bytes on every processor, unless the module reads the clock or random numbers.
+A module reads its input from stdin, and its arguments follow the program name "main.wasm". It can
+also read multiple inputs as /in/0, /in/1 and so on, and the job's files under /files or at their
+own relative paths. All of these are read-only. Its output is what it writes to /out/result, or else
+to stdout.
+
+NaNs are canonicalised, so the output is identical on every CPU unless the module reads the clock or
+random numbers.
 """
 
 from __future__ import annotations
@@ -30,40 +33,82 @@ from protocols.types import SECOND, Cid
 _T = TypeVar("_T")
 
 PROGRAM = "main.wasm"
-_INSTANCES_MAX = 1  # a module of WASI's preview 1 makes no others
+"""The program name that a WebAssembly module sees as `argv[0]`."""
+
+_INSTANCES_MAX = 1
+"""Maximum number of instances for a WASI preview 1 module, which never creates others."""
+
 _MEMORIES_MAX = 4
+"""Maximum number of linear memories that a WebAssembly shard may create."""
+
 _TABLES_MAX = 16
+"""Maximum number of WebAssembly tables that a shard may create."""
+
 _ELEMENTS_MAX = 1 << 20
+"""Maximum number of elements in one WebAssembly table."""
+
 _LINE_CHARS_MAX = 500
+"""Maximum number of characters of a wasmtime error that a message quotes."""
+
 _HEAD = b"\0asm\x01\0\0\0"
+"""The magic number and version with which a core WebAssembly module begins."""
+
 _COMPONENT_HEAD = b"\0asm\x0d\0\x01\0"
+"""The magic number and version with which a WebAssembly component (WASI preview 2) begins."""
+
 _COMPONENT_INSTANCES_MAX = 256
+"""Maximum number of instances that a WebAssembly component may create."""
+
 _COMPONENT_EXPORTS = 11
+"""The id of the export section in a WebAssembly component."""
+
 _RUN = "wasi:cli/run@0.2."
+"""Name, without the patch version, of the interface that a runnable component must export."""
+
 _NO_RUN = (
     "it is a component (WASI preview 2) that exports no wasi:cli/run: build a program with a main "
     "function, for the target wasm32-wasip2 or wasm32-wasip1"
 )
+"""The error message for a component that has no entry point."""
+
 _TYPES = 1
+"""The id of the type section in a core WebAssembly module."""
+
 _IMPORTS = 2
+"""The id of the import section in a core WebAssembly module."""
+
 _EXPORTS = 7
+"""The id of the export section in a core WebAssembly module."""
+
 _START = b"\x06_start\0"
-"""Its entry among the exports: the length of the name, the name, and the code of a function."""
-_NO_START = 'it exports no function "_start": it is no WASI command'
+"""The bytes of the `_start` entry in an export section: name length, name, kind (function)."""
+_NO_START = 'it exports no function "_start": it is not a WASI command'
+"""The error message for a core module that has no entry point."""
 
 
 class WasmRunner:
-    """Keeps the modules used last compiled: apart with and without fuel, as their code differs."""
+    """Runs WebAssembly shards, and caches recently compiled modules.
+
+    Modules with and without fuel metering are cached separately, because their code differs.
+    """
 
     def __init__(self) -> None:
         self._modules = {counted: ModelCache[Module | Component]() for counted in (False, True)}
         self._alarm = _Alarm()
 
     def run(self, cid: Cid, module: Path, shard: RunShard, folder: RunFolder, target: Path) -> None:
-        """Run it to its end.
+        """Run a WebAssembly module to completion under the shard's limits.
 
-        Raises MeshError "bad-module", "unknown-import", "fuel-limit", "wall-limit",
-        "memory-limit", "output-limit" or "wasm-failed".
+        Args:
+            cid: The module's CID, which is its key in the cache.
+            module: The path of the module.
+            shard: The arguments, environment and limits of the run.
+            folder: The prepared folder with the module's inputs and files.
+            target: The file that receives the module's stdout.
+
+        Raises:
+            MeshError: "bad-module", "unknown-import", "fuel-limit", "wall-limit", "memory-limit" or
+                "wasm-failed".
         """
         with limits.memory(shard.memory_bytes):
             compiled = self._compiled(cid, module, counted=shard.fuel > 0)
@@ -81,7 +126,11 @@ class WasmRunner:
 
 
 class _Alarm:
-    """Interrupts a module at its limit of time: one thread, which short runs do not wake."""
+    """A timer that stops a module at its wall-clock limit, using wasmtime's epoch interruption.
+
+    One thread serves all runs. It is woken only if the deadline moves earlier, so short runs cause
+    no thread switch.
+    """
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
@@ -90,6 +139,7 @@ class _Alarm:
         threading.Thread(target=self._watch, daemon=True).start()
 
     def set(self, seconds: float, engine: wasmtime.Engine) -> None:
+        """Interrupt the code running in `engine` after `seconds`, unless cancelled first."""
         with self._changed:
             deadline = time.monotonic() + seconds
             if deadline < self._deadline:
@@ -118,9 +168,14 @@ def _compile(engine: wasmtime.Engine, data: bytes) -> Module | Component:
 
 
 def check_module(data: bytes) -> None:
-    """Raises MeshError "bad-module" or "unknown-import" for a module that could not run.
+    """Check that a WebAssembly module could run, without compiling its code.
 
-    Compiling may take seconds, so a module of its types and imports alone is linked.
+    Compiling can take seconds, so the imports are checked by linking a stub that has only the
+    module's type and import sections.
+
+    Raises:
+        MeshError: "bad-module" if it is invalid or has no entry point, or "unknown-import" if it
+            imports anything but WASI.
     """
     engine = _engine(False)
     if data.startswith(_COMPONENT_HEAD):
@@ -141,22 +196,22 @@ def check_module(data: bytes) -> None:
 
 
 def _check_component(data: bytes) -> None:
-    """Its exports alone: wasmtime checks a component only by compiling it."""
+    """Check that a component exports `wasi:cli/run`; full validation would need compiling it."""
     try:
         exports = _sections(data).get(_COMPONENT_EXPORTS, b"")
     except IndexError:
-        raise MeshError("bad-module", "it is a component that is cut short") from None
+        raise MeshError("bad-module", "it is a truncated WebAssembly component") from None
     if _RUN.encode() not in exports:
         raise MeshError("bad-module", _NO_RUN)
 
 
 def _sections(data: bytes) -> dict[int, bytes]:
-    """The sections of a valid module by their ids, each with its id and length in front."""
+    """Return the raw sections of a valid module by id, each including its id and length prefix."""
     sections: dict[int, bytes] = {}
     begin = len(_HEAD)
     while begin < len(data):
         body = begin + 2
-        while data[body - 1] & 128:  # seven bits of the length a byte, the lowest first
+        while data[body - 1] & 128:  # the length is LEB128: the top bit means that more follows
             body += 1
         length = sum((data[n] & 127) << 7 * (n - begin - 1) for n in range(begin + 1, body))
         sections[data[begin]] = sections.get(data[begin], b"") + data[begin : body + length]
@@ -167,16 +222,18 @@ def _sections(data: bytes) -> dict[int, bytes]:
 def _checked(
     take: Callable[[wasmtime.Engine, bytes], _T], engine: wasmtime.Engine, data: bytes
 ) -> _T:
-    if not data.startswith((_HEAD, _COMPONENT_HEAD)):  # wasmtime would read it as text
-        raise MeshError("bad-module", "it is no WebAssembly module (version 1)")
+    """Compile or validate `data` with `take`, raising MeshError "bad-module" if it is invalid."""
+    if not data.startswith((_HEAD, _COMPONENT_HEAD)):  # wasmtime would parse it as WAT text
+        raise MeshError("bad-module", "it is not a WebAssembly module (version 1)")
     try:
         return take(engine, data)
     except WasmtimeError as error:
-        raise MeshError("bad-module", f"wasmtime does not take it: {_one_line(error)}") from None
+        raise MeshError("bad-module", f"wasmtime cannot load it: {_one_line(error)}") from None
 
 
 @cache
 def _engine(counted: bool) -> wasmtime.Engine:
+    """Return the shared deterministic wasmtime engine, with fuel metering if `counted` is true."""
     config = wasmtime.Config()
     config.consume_fuel = counted
     config.epoch_interruption = True
@@ -241,7 +298,7 @@ def _start_component(program: Component, store: Store, shard: RunShard, folder: 
     linker = component.Linker(store.engine)
     linker.add_wasip2()
     instance = linker.instantiate(store, program)
-    interface = instance.get_export_index(store, _RUN + "0")  # or any later 0.2
+    interface = instance.get_export_index(store, _RUN + "0")  # also matches later 0.2.x versions
     index = interface and instance.get_export_index(store, "run", interface)
     run = None if index is None else instance.get_func(store, index)
     if run is None:
@@ -250,7 +307,7 @@ def _start_component(program: Component, store: Store, shard: RunShard, folder: 
         result = run(store)
     except ExitTrap:
         raise
-    except WasmtimeError as error:  # the traps of components have no codes
+    except WasmtimeError as error:  # a component's traps have no code, so match their text
         code = next((code for text, code in _TRAPS.items() if text in str(error)), None)
         raise _trap_error(error, code, shard, folder) from None
     if getattr(result, "tag", "") != "ok":
@@ -258,6 +315,7 @@ def _start_component(program: Component, store: Store, shard: RunShard, folder: 
 
 
 _TRAPS = {"all fuel consumed": TrapCode.OUT_OF_FUEL, "wasm trap: interrupt": TrapCode.INTERRUPT}
+"""Trap codes keyed by their text in wasmtime's error message, for use with components."""
 
 
 def _wasi(shard: RunShard, folder: RunFolder, target: Path) -> WasiConfig:
@@ -300,13 +358,13 @@ def _wasmtime_error(error: WasmtimeError, shard: RunShard) -> MeshError:
         return _unknown_import(text)
     if "memory limits" in text or ("memory" in text and "exceed" in text):
         return MeshError(*limits.out_of_memory(shard.memory_bytes))
-    if "all fuel consumed" in text:  # by its start function
+    if "all fuel consumed" in text:  # the module's start function ran out of fuel
         return MeshError("fuel-limit", f"it used its fuel of {shard.fuel} instructions")
     return MeshError("bad-module", f"it cannot be started: {text}")
 
 
 def _unknown_import(text: str) -> MeshError:
-    return MeshError("unknown-import", f"{text}; there is WASI preview 1 and 2, and nothing else")
+    return MeshError("unknown-import", f"{text}; only WASI preview 1 and 2 can be imported")
 
 
 def _one_line(error: Exception) -> str:
