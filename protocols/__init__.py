@@ -1,6 +1,9 @@
-"""The messages on the wire. Start with this table; docs/reference/protocol.md has the details.
+"""The wire protocol: the messages that nodes and clients exchange, and their codecs.
 
-| where                      | messages                                                        |
+This table lists the messages by the channel that carries them. The full specification is in
+docs/reference/protocol.md.
+
+| channel                    | messages                                                        |
 |----------------------------|-----------------------------------------------------------------|
 | stream `/meshd/link/1.0.0` | Hello, Instance, Heartbeat, Bye, Packet, Accepted, Refused,     |
 |                            | Digest, Listing, Have, Ask, Records                             |
@@ -12,14 +15,15 @@
 |                            | CheckpointAvailable                                             |
 | packet port "letter"       | Letter, Receipt                                                 |
 | packet port "report"       | Undelivered                                                     |
-| packet port "parcel"       | Parcel: payloads of several ports                               |
-| packet port "ping"         | any payload, returned unchanged on port "pong"                  |
-| packet port "stream"       | Segment, Datagram, Reset (`stream.py`), and in them `serve.py`  |
+| packet port "parcel"       | Parcel, which batches payloads for several ports                |
+| packet port "ping"         | Any payload, which is echoed unchanged on port "pong"           |
+| packet port "stream"       | Segment, Datagram, Reset; streams carry the `serve` messages    |
 | stream `/meshd/job/1.0.0`  | Permit, Submit, Status, Result; State, Outputs, Failure         |
 | stream `/meshd/blob/1.0.0` | Permit, Get, Chunk, Kept, Failure                               |
 
-Everything is msgpack: a message is an array whose first item is its tag. Decoders check types and
-bounds, and raise a ProtocolError with a code.
+Each message is encoded as a msgpack array whose first item is a string tag that names its type.
+Decoders check the type and bounds of every field, and raise `ProtocolError` with an error code if a
+check fails.
 """
 
 from __future__ import annotations
@@ -54,12 +58,17 @@ LinkMessage: TypeAlias = (
     | Ask
     | Records
 )
+"""Any message that two neighbours exchange directly over their link."""
 
 T = TypeVar("T")
 
 
 class Codec(Generic[T]):
-    """Encodes and decodes one union of messages."""
+    """A msgpack encoder and validating decoder for one set of message types.
+
+    Args:
+        union: The message type, or a union of message types with distinct tags.
+    """
 
     def __init__(self, union: Any) -> None:
         self._decoder: msgspec.msgpack.Decoder[T] = msgspec.msgpack.Decoder(union)
@@ -68,16 +77,24 @@ class Codec(Generic[T]):
         self._tags = {member.__struct_config__.tag for member in members}
 
     def encode(self, message: T) -> bytes:
+        """Encode a message as msgpack, omitting optional trailing fields that are None."""
         return self._encoder.encode(shortened(message))
 
     def decode(self, data: bytes) -> T:
-        """Raises ProtocolError: "bad-message" or "unknown-message"."""
+        """Decode one message, and check the types and bounds of its fields.
+
+        Raises:
+            BrokenProtocol: "bad-message" if the data is not a msgpack array that starts with a tag.
+            ProtocolError: "unknown-message" if the tag is not one of this codec's, or "bad-message"
+                if a field is invalid.
+        """
         try:
             return self._decoder.decode(data)
         except MALFORMED as error:
             raise self._reason(data, error) from None
 
     def _reason(self, data: bytes, error: Exception) -> ProtocolError:
+        """Work out why `data` could not be decoded, and return the error to raise."""
         try:
             raw = msgspec.msgpack.decode(data)
         except MALFORMED:
@@ -91,7 +108,11 @@ class Codec(Generic[T]):
 
 
 class LinkCodec(Codec[LinkMessage]):
-    """Also keeps the fields that a later release appends to a packet, so that they travel on."""
+    """The codec for link messages, which preserves unknown trailing fields of packets.
+
+    A packet with such fields is decoded as an `ExtendedPacket`. A relay can thus forward the fields
+    that a later release has added without understanding them.
+    """
 
     def encode(self, message: LinkMessage) -> bytes:
         if type(message) is not ExtendedPacket:
@@ -112,16 +133,37 @@ class LinkCodec(Codec[LinkMessage]):
 
 
 _ARRAY_OF_15 = 0x9F
-"""The first byte of a packet with today's fields. Longer arrays begin with a higher one."""
+"""The msgpack header byte of a 15-item array, which is a `Packet` with no extra fields.
+
+Longer arrays start with a higher byte, so one comparison detects extra fields.
+"""
 
 _items = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
+"""Splits a msgpack array into its items, each left undecoded."""
 
 LINK = LinkCodec(LinkMessage)
+"""The codec for the frames on a link between two neighbours."""
+
 JOB: Codec[JobMessage] = Codec(JobMessage)
+"""The codec for payloads on packet port "job", which place shards and deliver results."""
+
 GUARD: Codec[GuardMessage] = Codec(GuardMessage)
+"""The codec for payloads on packet port "guard", which replicate jobs with Raft."""
+
 BLOB: Codec[BlobMessage] = Codec(BlobMessage)
+"""The codec for payloads on packet port "blob", which transfer blobs between nodes."""
+
 LETTER: Codec[LetterMessage] = Codec(LetterMessage)
+"""The codec for payloads on packet port "letter": letters and their receipts."""
+
 REPORT: Codec[Undelivered] = Codec(Undelivered)
+"""The codec for payloads on packet port "report", which report undeliverable packets."""
+
 PARCEL: Codec[Parcel] = Codec(Parcel)
+"""The codec for payloads on packet port "parcel", which batch several small payloads."""
+
 JOB_STREAM: Codec[JobStreamMessage] = Codec(JobStreamMessage)
+"""The codec for the libp2p stream on which a client submits or queries a job."""
+
 BLOB_STREAM: Codec[BlobStreamMessage] = Codec(BlobStreamMessage)
+"""The codec for the libp2p stream on which a client uploads or downloads a blob."""

@@ -1,4 +1,8 @@
-"""Fields appended to messages since release 0.1.0. While unused, they are not sent."""
+"""Backward-compatible encoding of the fields appended to messages after release 0.1.0.
+
+Such a field is omitted while it is None, so a message that does not use it has the same bytes as in
+that release.
+"""
 
 from __future__ import annotations
 
@@ -8,14 +12,21 @@ import msgspec
 
 
 class LastFieldOptional(msgspec.Struct, frozen=True, array_like=True):
-    """An array whose last item is left out when it is None. Earlier releases ignore that item."""
+    """Base class for a struct whose last field is omitted from its encoding if it is None.
+
+    The struct is encoded as an array. Earlier releases ignore the extra item when it is present.
+    """
 
     optional_items: ClassVar[int] = 1
-    """Of so many that holds, from the end."""
+    """Number of trailing fields that may be omitted, starting from the last one."""
 
 
 def shortened(message: Any) -> Any:
-    """What to encode for a message."""
+    """Return the value to encode for a message, without optional trailing fields that are None.
+
+    A `LastFieldOptional` becomes a tuple of its tag, if it has one, and its remaining fields. Any
+    other message is returned unchanged.
+    """
     if not isinstance(message, LastFieldOptional):
         return message
     items = msgspec.structs.astuple(message)

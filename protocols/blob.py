@@ -1,4 +1,4 @@
-"""Requests for pieces of blobs, and the pieces (port "blob")."""
+"""Messages with which one node fetches a blob from another, chunk by chunk (port "blob")."""
 
 from __future__ import annotations
 
@@ -18,28 +18,41 @@ from protocols.bounds import (
 )
 
 Offset: TypeAlias = Annotated[int, Meta(ge=0, le=BLOB_BYTES_MAX)]
+"""A position or size within a blob, in bytes."""
 
 
 class Want(LastFieldOptional, frozen=True, tag="want"):
-    """Answered by a `Chunk` for every CHUNK_BYTES_MAX from `offset` on, up to the blob's end."""
+    """A request for `length` bytes of a blob, starting at `offset`.
+
+    The source replies with one `Chunk` for every `CHUNK_BYTES_MAX` bytes of the range, stopping at
+    the end of the blob, or with `Missing` if it does not have the blob.
+    """
 
     cid: Cid_
     offset: Offset
     length: Annotated[int, Meta(gt=0, le=WANT_BYTES_MAX)]
     avoid: Annotated[tuple[tuple[Node_, Node_], ...], Meta(max_length=DEAD_LINKS_MAX)] | None = None
-    """Links that the pieces are to avoid, so that they take another path than the best."""
+    """Links that the reply packets should avoid, as (from, to) pairs; None for the best path.
+
+    The requester uses this to spread a large transfer over several paths.
+    """
 
 
 class Chunk(msgspec.Struct, frozen=True, array_like=True, tag="chunk"):
+    """A contiguous piece of a blob's content, which starts at byte `offset` of the blob."""
+
     cid: Cid_
     offset: Offset
     size: Offset
-    """Of the complete blob."""
+    """Size of the whole blob in bytes, not of this chunk."""
     data: Annotated[bytes, Meta(max_length=CHUNK_BYTES_MAX)]
 
 
 class Missing(msgspec.Struct, frozen=True, array_like=True, tag="missing"):
+    """The reply to a `Want` from a node that does not have the requested blob."""
+
     cid: Cid_
 
 
 BlobMessage: TypeAlias = Want | Chunk | Missing
+"""Any message on packet port "blob"."""

@@ -1,4 +1,7 @@
-"""The size limits of messages, and the types that enforce them while decoding."""
+"""The size limits of wire messages, and annotated types that enforce them during decoding.
+
+A type whose name ends in an underscore is the length-checked form of an id in `protocols.types`.
+"""
 
 from __future__ import annotations
 
@@ -9,92 +12,184 @@ from msgspec import Meta
 from protocols.types import Cid, JobId, NodeId, PacketId
 
 PAYLOAD_BYTES_MAX = 196_608
-"""The payload of one packet; with its header it fits a frame (`FRAME_BYTES_MAX`)."""
+"""Maximum size of a packet's payload, chosen so that the whole packet fits in one frame."""
 
 PACKET_TAIL_BYTES_MAX = 4_096
-"""The fields that later releases may append to a packet."""
+"""Maximum total size of the unknown trailing fields that a later release may add to a packet."""
 
 LETTER_BYTES_MAX = PAYLOAD_BYTES_MAX - 1_024
-"""The body of a letter; with its fields it fits a payload."""
+"""Maximum size of a letter's body, chosen so that the whole letter fits in one packet."""
 
 CHUNK_BYTES_MAX = 131_072
-"""A piece of a blob: half a yamux window. Smaller ones cost each hop as much and carry less."""
+"""Size of the chunks in which blobs are transferred: half of a yamux flow-control window.
+
+Smaller chunks would cost each relay about as much to forward, but carry less data.
+"""
 
 WANT_BYTES_MAX = 8 * CHUNK_BYTES_MAX
-"""One request for a blob: eight pieces."""
+"""Maximum number of bytes that one `Want` message may request, which is eight chunks."""
 
 PUSHED_BYTES_MAX = 16_384
-"""A blob up to this size may be sent to a node that will need it, without a request."""
+"""Maximum size of a blob that may be pushed, unrequested, to a node that will need it."""
 
 BLOB_BYTES_MAX = 1 << 30
+"""Maximum size of one blob. A larger file is split into several blobs (see `manifest`)."""
 
 FILE_PART_BYTES = 1 << 28
+"""Size of the parts into which a file is split if it is too large for one blob."""
+
 FILE_PARTS_MAX = 512
+"""Maximum number of parts into which a large file may be split."""
+
 FILE_BYTES_MAX = FILE_PARTS_MAX * FILE_PART_BYTES
-"""A file above the size of a blob is cut into parts (`manifest.py`)."""
+"""Maximum size of a file that is stored as several blobs and a manifest that lists them."""
 
 PUT_BYTES_MAX = 1 << 28
-"""A blob from a client: less than a node may fetch, since any client may send it."""
+"""Maximum size of a blob that a libp2p client may upload.
+
+It is lower than the limit for transfers between nodes, because any client may send a blob.
+"""
 
 RECORD_BYTES_MAX = 16_384
+"""Maximum encoded size of the statement in one signed gossip record."""
+
 PACKET_ID_MAX = 40
+"""Maximum length of a packet id, in characters."""
+
 PARCEL_PARTS_MAX = 256
-"""Payloads in one packet."""
+"""Maximum number of payloads that may be batched into one packet (a parcel)."""
 
 HOP_LIMIT_MAX = 64
+"""Maximum number of hops that a packet may travel."""
+
 HAUL_BYTES_MAX = 1 << 50
+"""Maximum size of the upcoming transfer that a packet's `TransferHint` may announce."""
+
 DEAD_LINKS_MAX = 16
+"""Maximum number of links in a packet's list of links to avoid."""
+
 DIGEST_ENTRIES_MAX = 1_000
+"""Maximum number of entries in one `Listing`, `Have` or `Ask` gossip message."""
+
 DIGEST_SPANS_MAX = 256
+"""Maximum number of tag ranges that one gossip `Digest` summarises."""
+
 HOPS_EVERYWHERE = 255
+"""The value of `Records.hops` for statements that spread through the whole mesh."""
+
 RECORDS_MAX = 256
+"""Maximum number of signed statements in one `Records` gossip message."""
+
 ADDRESSES_MAX = 8
+"""Maximum number of network addresses that a node advertises in its presence statement."""
+
 LABELS_MAX = 16
+"""Maximum number of placement labels that a node advertises in its presence statement."""
+
 STANDING_MAX = 256
+"""Maximum length of each list in a `LinkState`: standing links, and planned links that are down."""
+
 SUSPICIONS_MAX = 256
+"""Maximum number of neighbours that one node can report as suspected of having failed."""
+
 TLE_LINE_MAX = 80
+"""Maximum length of one line of a two-line element set (TLE), in characters."""
+
 SPEED_MIN = 0.001
+"""Lowest relative compute speed that a node may report. Run times are divided by the speed."""
+
 SPEED_MAX = 1_000_000.0
+"""Highest relative compute speed that a node may report, where 1.0 is the nominal speed."""
+
 CERTIFICATE_BYTES_MAX = 1_024
+"""Maximum encoded size of a node's certificate, without its signature."""
+
 ROLES_MAX = 8
+"""Maximum number of roles that one certificate may grant."""
+
 FEATURES_MAX = 64
+"""Maximum number of feature names in a `Hello` message or a presence statement."""
+
 REVOKED_MAX = 1_024
+"""Maximum number of certificate serial numbers in an operator's revocation list."""
+
 CAPABILITY_CHARS_MAX = 8_192
+"""Maximum length of a client's capability token, in characters."""
+
 SHARDS_MAX = 10_000
+"""Maximum number of shards in one job, including the copies that verify results."""
+
 SLOTS_MAX = 65_536
+"""Maximum number of slots, running shards or queued shards that a load beacon may report."""
+
 WORK_NS_MAX = 86_400 * 1_000_000_000
-"""A day: the longest estimate for one shard."""
+"""Maximum estimated run time of one shard, which is one day."""
 
 SHARDS_RENEWED_MAX = 1_024
+"""Maximum number of shard leases in one `Renew` message."""
+
 BID_SLOTS_MAX = 16
-"""Slots in one bid."""
+"""Maximum number of slots whose availability a node reports in one `Bid`."""
 
 STAGES_MAX = 64
+"""Maximum number of stages that a job may have in addition to its first."""
+
 INPUTS_MAX = 1_000
-"""Outputs of other shards that one shard reads: with their nodes they fit an offer."""
+"""Maximum number of other shards' outputs that one shard may read.
+
+The limit lets all of the CIDs, with the nodes that store them, fit in one `Offer`.
+"""
 
 FILES_MAX = 64
+"""Maximum number of files that one stage of a job provides to its shards."""
+
 OUTPUTS_MAX = 1_000
+"""Maximum number of results in one `Outputs` reply to a client."""
+
 TEXT_MAX = 1_024
+"""Maximum length of a free-text field, such as an error message, in characters."""
+
 GUARDIANS_MAX = 7
+"""Maximum number of guardians (members of the Raft group) that replicate one job."""
+
 ROW_BYTES_MAX = 65_536
+"""Maximum size of the value in one row of a job's replicated record."""
+
 PARTS_MAX = 64
-"""Messages for one state of a job's record."""
+"""Maximum number of `AppendRows` messages into which one replicated state may be split."""
 
 STDERR_CHARACTERS_MAX = 4_096
-"""Characters of standard error in one message."""
+"""Maximum number of characters of a shard's log output in one `LogOutput` message."""
 
 Node_: TypeAlias = Annotated[NodeId, Meta(min_length=1, max_length=64)]
 Packet_: TypeAlias = Annotated[PacketId, Meta(min_length=1, max_length=PACKET_ID_MAX)]
 Job_: TypeAlias = Annotated[JobId, Meta(min_length=1, max_length=40)]
 Cid_: TypeAlias = Annotated[Cid, Meta(min_length=59, max_length=59)]
 Name: TypeAlias = Annotated[str, Meta(max_length=128)]
+"""A short name, such as that of a node, job, port, label or feature."""
+
 Code: TypeAlias = Annotated[str, Meta(max_length=64)]
+"""A stable, machine-readable status or error code, such as "ok" or "store-full"."""
+
 Text: TypeAlias = Annotated[str, Meta(max_length=TEXT_MAX)]
+"""A bounded string of free text, such as a human-readable error message."""
+
 Count: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 40)]
+"""A non-negative count, size or sequence number."""
+
 Slots: TypeAlias = Annotated[int, Meta(ge=0, le=SLOTS_MAX)]
+"""A number of shards that a node can run, is running or has queued."""
+
 WorkNanoseconds: TypeAlias = Annotated[int, Meta(ge=0, le=WORK_NS_MAX)]
+"""A duration related to running a shard, in nanoseconds; at most one day."""
+
 Nanoseconds: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 62)]
+"""A point in time or a duration, in nanoseconds."""
+
 Epoch: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 41)]
-"""Of a lease: it includes the term of the job's leader."""
+"""The fencing token of a shard's lease, which increases with every new lease of the shard.
+
+Its high bits hold the Raft term of the job's leader.
+"""
 ShardIndex: TypeAlias = Annotated[int, Meta(ge=0, lt=SHARDS_MAX)]
+"""The position of a shard within its job, counted from 0."""

@@ -1,7 +1,7 @@
-"""Certificates: an operator signs which satellite or station a node is, and what it may do.
+"""Certificates, with which an operator vouches for a node's identity, site and roles.
 
-An operator is an Ed25519 key with an id like that of a node. It publishes a list of revoked
-certificates by gossip (`Revocations`).
+An operator is identified by an Ed25519 key, whose id has the same form as a node id. It revokes
+certificates by publishing a `Revocations` statement through gossip.
 """
 
 from __future__ import annotations
@@ -23,35 +23,48 @@ from protocols.bounds import (
 from protocols.errors import MALFORMED, ProtocolError
 
 DOMAIN = b"meshd/certificate/1\n"
-"""Signed in front of a certificate, so that no other signed message can pass for one."""
+"""Domain separation prefix of certificate signatures.
+
+It is prepended to the signed bytes, so that no other signed message can pass for a certificate.
+"""
 
 ELEMENTS = "elements"
-"""The role of a node that may publish new elements of every satellite of its operator."""
+"""The role that lets a node publish new orbital elements for any satellite of its operator."""
 
 
 class Certificate(msgspec.Struct, frozen=True, array_like=True):
-    """The signed content. It is valid from `not_before` until before `not_after`."""
+    """The content of a node's certificate, which its operator signs.
+
+    The certificate is valid from `not_before` (inclusive) until `not_after` (exclusive).
+    """
 
     node: Node_
     operator: Node_
     roles: Annotated[tuple[Name, ...], Meta(max_length=ROLES_MAX)]
+    """Additional permissions that the operator grants to the node, such as `ELEMENTS`."""
     site: Name
-    """The satellite or station that the node is; "" for none."""
+    """Name of the satellite or ground station that the node runs on, or "" if it has none."""
     not_before: Nanoseconds
     not_after: Nanoseconds
     serial: Count
-    """Unique among the certificates of the operator, which revokes by it."""
+    """A number that is unique among the operator's certificates, used to revoke this one."""
 
 
 class SignedCertificate(msgspec.Struct, frozen=True, array_like=True):
-    """A certificate as bytes, and its operator's Ed25519 signature over DOMAIN + those bytes."""
+    """An encoded `Certificate` with its operator's Ed25519 signature.
+
+    The signature covers `DOMAIN` followed by the encoded bytes.
+    """
 
     certificate: Annotated[bytes, Meta(max_length=CERTIFICATE_BYTES_MAX)]
     signature: Annotated[bytes, Meta(max_length=64)]
 
 
 class Revocations(msgspec.Struct, frozen=True, array_like=True, tag="revocations"):
-    """The serial numbers of all revoked certificates of an operator."""
+    """An operator's certificate revocation list, which is published through gossip.
+
+    It lists the serial numbers of all certificates that the operator has revoked.
+    """
 
     serials: Annotated[tuple[Count, ...], Meta(max_length=REVOKED_MAX)]
 
@@ -60,7 +73,11 @@ _decode = msgspec.msgpack.Decoder(Certificate).decode
 
 
 def decode_certificate(sealed: SignedCertificate) -> Certificate:
-    """The certificate inside, not yet verified. Raises ProtocolError("bad-certificate")."""
+    """Decode the certificate in a signed envelope, without verifying the signature.
+
+    Raises:
+        ProtocolError: "bad-certificate" if the bytes are not a well-formed certificate.
+    """
     try:
         return _decode(sealed.certificate)
     except MALFORMED as error:

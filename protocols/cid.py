@@ -1,7 +1,8 @@
-"""Content identifiers of blobs: CIDv1, raw codec, sha2-256, base32 (`bafkrei...`).
+"""Computes and validates content identifiers (CIDs), the hashes by which blobs are named.
 
-https://github.com/multiformats/cid: multibase "b", then <version 1><codec 0x55 raw>
-<multihash 0x12 sha2-256><length 32><digest>. Other codecs and hashes are not used here.
+meshd uses one form of CID (https://github.com/multiformats/cid): version 1 with the raw codec and a
+SHA-256 hash, written in base32 (`bafkrei...`). The text is the multibase prefix "b" followed by the
+encoding of <version 1><codec 0x55 raw><multihash 0x12 sha2-256><length 32><digest>.
 """
 
 from __future__ import annotations
@@ -14,13 +15,19 @@ from protocols.errors import MeshError, ProtocolError
 from protocols.types import Cid
 
 _HEAD = bytes((0x01, 0x55, 0x12, 0x20))
-# 36 bytes are 288 bits, 58 letters of 5. The head's 32 bits fix six letters and the top two bits of
-# the seventh; the last letter holds 3 bits and 2 zeros. So one digest has exactly one spelling.
+"""The bytes that precede the digest in a CID: version, codec, hash function and digest length."""
+
 _SHAPE = re.compile(r"bafkrei[a-h][a-z2-7]{50}[aeimquy4]", re.ASCII)
+"""Pattern of a CID in canonical form, which allows exactly one spelling for each digest.
+
+The 36 bytes (288 bits) take 58 base32 characters of 5 bits each. The 32-bit header fixes the first
+six characters and the top two bits of the seventh. The last character holds three bits of the
+digest and two zero bits.
+"""
 
 
 class Hasher:
-    """Computes the cid of bytes that come in pieces, in order."""
+    """Computes a CID incrementally, from data that is supplied in consecutive pieces."""
 
     def __init__(self) -> None:
         self._sha = hashlib.sha256()
@@ -29,21 +36,28 @@ class Hasher:
         self._sha.update(data)
 
     def cid(self) -> Cid:
-        """The cid of all bytes so far; more may follow."""
+        """Return the CID of all data supplied so far. More data may be added afterwards."""
         return Cid("b" + b32encode(_HEAD + self._sha.digest()).decode().rstrip("=").lower())
 
 
 def cid_of(data: bytes | bytearray | memoryview) -> Cid:
-    """The cid of these bytes."""
+    """Return the content identifier (CID) of a blob with this content."""
     hasher = Hasher()
     hasher.update(data)
     return hasher.cid()
 
 
 def check(text: str, blame: type[MeshError] = ProtocolError) -> Cid:
-    """The same text as a Cid, which has only letters and digits and so is safe as a file name.
+    """Validate `text` as a CID and return it.
 
-    Raises `blame` (ProtocolError; InputError for a user's input) with code "bad-cid".
+    A valid CID contains only letters and digits, so it is safe to use as a file name.
+
+    Args:
+        text: The string to validate.
+        blame: The exception class to raise. Pass `InputError` if the text came from a user.
+
+    Raises:
+        MeshError: "bad-cid", as an instance of `blame`, if the text is not a valid CID.
     """
     if _SHAPE.fullmatch(text) is None:
         shown = text if len(text) <= 80 else text[:80] + "..."

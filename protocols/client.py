@@ -1,11 +1,13 @@
-"""Requests of clients that are no nodes: one request and one answer a stream.
+"""The request-response protocols for libp2p clients that are not nodes of the mesh.
 
-| stream              | request                        | answer                                 |
+A client opens a new stream for each request, and the daemon sends one response on it.
+
+| stream              | request                        | response                               |
 |---------------------|--------------------------------|----------------------------------------|
 | `/meshd/job/1.0.0`  | Submit, Status, Result         | State, State, Outputs                  |
 | `/meshd/blob/1.0.0` | Get; or Chunks, in order       | Chunks, in order; or Kept              |
 
-A Permit may precede a request, and a Failure may answer any.
+Any request may be preceded by a `Permit`, and may be answered with a `Failure`.
 """
 
 from __future__ import annotations
@@ -32,40 +34,50 @@ from protocols.bounds import (
 from protocols.jobspec import JobSpec
 
 JOB_PROTOCOL = "/meshd/job/1.0.0"
+"""The libp2p protocol id on which clients submit jobs and query their status and results."""
+
 BLOB_PROTOCOL = "/meshd/blob/1.0.0"
+"""The libp2p protocol id on which clients upload and download blobs."""
 
 ShardCount: TypeAlias = Annotated[int, Meta(ge=0, le=SHARDS_MAX)]
 
 
 class Permit(msgspec.Struct, frozen=True, array_like=True, tag="permit"):
-    """A capability issued by an operator, for the request that follows."""
+    """A capability token, issued by an operator, that authorises the client's next request."""
 
     token: Annotated[str, Meta(max_length=CAPABILITY_CHARS_MAX)]
 
 
 class Submit(msgspec.Struct, frozen=True, array_like=True, tag="submit"):
-    """Submit a job. The same id with the same job again is the same job."""
+    """A client's request to run a job, which is answered with `State`.
+
+    The request is idempotent: repeating it with the same id and specification does not create a
+    second job.
+    """
 
     job: Annotated[str, Meta(max_length=40)]
-    """Its id; "" lets the daemon give one."""
+    """The id to give the job, or "" to let the daemon choose one."""
     spec: JobSpec
 
 
 class Status(msgspec.Struct, frozen=True, array_like=True, tag="status"):
-    """Ask for the state of a job."""
+    """A client's request for the current status of a job, which is answered with `State`."""
 
     job: Job_
 
 
 class Result(msgspec.Struct, frozen=True, array_like=True, tag="result"):
-    """Ask for the outputs of a job, from shard `first` on."""
+    """A client's request to list the results of a completed job, starting at shard `first`."""
 
     job: Job_
     first: ShardIndex = 0
 
 
 class Get(msgspec.Struct, frozen=True, array_like=True, tag="get"):
-    """Ask for these bytes of a blob; fewer come if it ends before."""
+    """A client's request to download `length` bytes of a blob, starting at `offset`.
+
+    The response is shorter if the blob ends before the requested range does.
+    """
 
     cid: Cid_
     offset: Offset
@@ -73,21 +85,24 @@ class Get(msgspec.Struct, frozen=True, array_like=True, tag="get"):
 
 
 class State(msgspec.Struct, frozen=True, array_like=True, tag="state"):
-    """A job as the daemon that accepted it knows it."""
+    """The status of a job as reported to a client by the daemon that accepted the job."""
 
     job: Job_
     name: Name
     status: Code
+    """One of "running", "completed", "failed", "cancelled" and "unknown"."""
     code: Code
+    """The error code if the job has failed, otherwise ""."""
     message: Text
     shards: ShardCount
     delivered: ShardCount
+    """Number of shards whose results have reached the sink."""
     sink: Node_
-    """The node that has its results."""
+    """The node that stores the job's results, from which the client must request them."""
 
 
 class Output(msgspec.Struct, frozen=True, array_like=True):
-    """The output of one shard, as a blob."""
+    """The result of one shard, given as the CID and the size in bytes of its output blob."""
 
     shard: ShardIndex
     cid: Cid_
@@ -95,27 +110,38 @@ class Output(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Outputs(msgspec.Struct, frozen=True, array_like=True, tag="outputs"):
-    """Outputs in order of shards. If not all fit, ask again from the shard after the last one."""
+    """One page of a job's results in shard order, sent to a client in response to `Result`.
+
+    To get the next page, the client sends another `Result` that starts after the last shard listed.
+    """
 
     job: Job_
     shards: ShardCount
+    """Total number of shards in the job, including those that are not on this page."""
     outputs: Annotated[tuple[Output, ...], Meta(max_length=OUTPUTS_MAX)]
 
 
 class Kept(msgspec.Struct, frozen=True, array_like=True, tag="kept"):
-    """The blob is complete, hashes to its cid, and is on the daemon's disk."""
+    """Confirmation that an uploaded blob is complete, matches its CID and is on the
+    daemon's disk.
+    """
 
     cid: Cid_
     size: Offset
 
 
 class Failure(msgspec.Struct, frozen=True, array_like=True, tag="failure"):
-    """The request is refused: a code for programs and a message for people."""
+    """The error response to a client's request, with a stable code and a human-readable message."""
 
     code: Code
     message: Text
 
 
 JobRequest: TypeAlias = Submit | Status | Result
+"""Any request that a client may send on the job stream."""
+
 JobStreamMessage: TypeAlias = Permit | Submit | Status | Result | State | Outputs | Failure
+"""Any message that may appear on a client's job stream, in either direction."""
+
 BlobStreamMessage: TypeAlias = Permit | Get | Chunk | Kept | Failure
+"""Any message that may appear on a client's blob stream, in either direction."""

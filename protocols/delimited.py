@@ -1,18 +1,28 @@
-"""Long messages in a stream of bytes: each behind its length, in four bytes, big-endian."""
+"""Length-prefixed framing for messages on a byte stream, with a caller-chosen size limit.
+
+Each message is preceded by its length as a four-byte big-endian integer. Model serving uses this
+framing, because its messages can be much larger than a link frame.
+"""
 
 from __future__ import annotations
 
 from protocols.errors import ProtocolError
 
 _LENGTH_BYTES = 4
+"""Size of the length prefix that precedes each message."""
 
 
 def delimited(message: bytes) -> bytes:
+    """Return a message with its four-byte length prefix, ready to be written to a stream."""
     return len(message).to_bytes(_LENGTH_BYTES) + message
 
 
 class DelimitedReader:
-    """Cuts bytes into messages, however they were cut on their way."""
+    """Reassembles length-prefixed messages from a byte stream that arrives in arbitrary pieces.
+
+    Args:
+        bytes_max: The size of the largest message to accept.
+    """
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
@@ -20,10 +30,15 @@ class DelimitedReader:
 
     @property
     def is_between_messages(self) -> bool:
+        """Whether the data so far ends at a message boundary, with no partial message buffered."""
         return not self._received
 
     def feed(self, data: bytes | bytearray) -> list[bytes]:
-        """The messages that are complete now. Raises ProtocolError "frame-too-long"."""
+        """Add received bytes, and return the messages that they complete.
+
+        Raises:
+            ProtocolError: "frame-too-long" if a length prefix exceeds the reader's limit.
+        """
         self._received += data
         messages = []
         while len(self._received) >= _LENGTH_BYTES:

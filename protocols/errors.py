@@ -1,38 +1,51 @@
-"""Errors by cause: a peer, a user's input, or a name that does not exist."""
+"""The exceptions of meshd, classified by cause: a peer's data, a user's input or an
+unknown name.
+"""
 
 from __future__ import annotations
 
 import msgspec
 
 MALFORMED = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
-"""Raised by msgspec for malformed bytes; the last two for bad UTF-8 and for values nested thousands
-deep."""
+"""The exceptions that msgspec raises when it decodes malformed data.
+
+Invalid UTF-8 raises `UnicodeDecodeError`, and values nested thousands of levels deep raise
+`RecursionError`.
+"""
 
 
 class MeshError(Exception):
-    """A refusal with a stable `code`, and a message that says what is wrong, where, what to do."""
+    """Base class of meshd's errors, which carry a stable code and a human-readable message."""
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(message)
         self.code = code
+        """A stable identifier that programs can match on, such as "no-route"."""
         self.message = message
+        """An explanation for people of what is wrong, where, and what to do about it."""
 
 
 class ProtocolError(MeshError):
-    """What another node has sent cannot be used. Raised by decoders, before anything is stored."""
+    """Data received from another node or a client is invalid or not understood.
+
+    Decoders raise this error before any of the data is stored.
+    """
 
 
 class BrokenProtocol(ProtocolError):
-    """A broken encoding or a forged signature, which no release sends: it ends the link."""
+    """A peer has sent corrupt encoding or a forged signature, so the link to it must be closed.
+
+    Unlike other protocol errors, this cannot be explained by the peer running a different release.
+    """
 
 
 class InputError(MeshError):
-    """A user's input cannot be used: a file, a name, an address."""
+    """Input from a user, such as a file, a name or an address, is invalid or unusable."""
 
 
 class NotFound(MeshError):
-    """Nothing has this name; the message suggests the nearest names."""
+    """Nothing exists with the requested name. The message suggests the closest matches."""
 
 
 UNREADABLE = (*MALFORMED, ValueError, ProtocolError)
-"""Raised by the readers of rows, whether these come from a disk or from another node."""
+"""The exceptions raised when decoding an invalid stored row, from disk or from another node."""

@@ -1,8 +1,11 @@
-"""Features: what a node can do beyond release 0.1.0. It names them in its presence.
+"""Feature flags, with which a node advertises what it supports beyond release 0.1.0.
 
-Nodes refuse a job with an unknown field. So a field that is added to `JobSpec`, or to a part of it,
-has the default `msgspec.UNSET` and is not sent unless it is used. That default alone makes it the
-feature `job.NAME`, and keeps a job that uses it away from nodes without.
+A node lists its features in its presence statement, so that different releases can share a mesh.
+
+Nodes reject a job that has an unknown field. A field that is added to `JobSpec` or one of its
+nested structs must therefore default to `msgspec.UNSET`, so that it is only sent when used. That
+default automatically defines the feature `job.NAME`, and a job that uses the field is kept away
+from nodes without the feature.
 """
 
 from __future__ import annotations
@@ -15,37 +18,49 @@ import msgspec
 from protocols.jobspec import File, JobSpec, Limits, PlacementSpec, RegionSpec, ShardSpec, StageSpec
 
 CARRY = "carry"
-"""It passes on statements of unknown kinds, and unknown fields of packets."""
+"""Feature of a node that forwards unknown kinds of statement and unknown packet fields."""
 
 SKY_RULES_2 = "sky-rules.2"
-"""It can plan by rules 2. With `@` and Unix seconds behind it: it does so from then on."""
+"""Feature of a node that can compute its contact plan with version 2 of the sky rules.
+
+The form `sky-rules.2@SECONDS` announces the Unix time from which the node uses that version.
+"""
 
 WORKERS_2 = "workers.2"
-"""It runs programs sent along, WASI components, and models with external weights or maps."""
+"""Feature of a node whose workers support the kinds of program added after release 0.1.0.
+
+These are programs shipped with the job, WASI components, and ONNX models that have external weights
+or that output maps.
+"""
 
 SHARD_BATCHES = "bundles"
-"""It reports tiny shards together, and checks receipts that share a signature."""
+"""Feature of a node that reports tiny shards in batches and can verify batch-signed receipts."""
 
 STREAMS = "streams"
-"""Its daemon takes streams on STREAM_PORT: tunnels, and served models."""
+"""Feature of a node that accepts the byte streams on which tunnels and model serving run."""
 
 STREAM_PORT = "stream"
+"""The packet port that carries the messages of byte streams between daemons."""
 
 MODEL = "model."
-"""With a name behind it: it keeps the served model of that name."""
+"""Prefix of the feature `model.KIND.NAME`, which marks a node as a served model's controller."""
 
 MODEL_NAME_MAX = 96
+"""Maximum length of a served model's name, in characters."""
 
 ACCELERATOR = "accelerator."
-"""With a name behind it: its models can run on this."""
+"""Prefix of the feature `accelerator.NAME`, which says that a node can run models on `NAME`."""
 
 PREFERRED_ACCELERATORS = ("tensorrt", "cuda", "migraphx", "rocm", "coreml", "openvino")
+"""The known accelerators (ONNX Runtime execution providers), most preferred first."""
 
 JOB_PARTS = (JobSpec, StageSpec, ShardSpec, File, Limits, PlacementSpec, RegionSpec)
+"""The structs that make up a job specification. Fields added to them become `job.*` features."""
 
 
 @cache
 def _added_fields(part: type[msgspec.Struct]) -> tuple[str, ...]:
+    """Return the names of a struct's fields added after 0.1.0, which default to `UNSET`."""
     fields = msgspec.structs.fields(part)
     return tuple(field.name for field in fields if field.default is msgspec.UNSET)
 
@@ -57,23 +72,26 @@ NODE_FEATURES = (
     SHARD_BATCHES,
     *sorted({f"job.{name}" for part in JOB_PARTS for name in _added_fields(part)}),
 )
-"""Those of this release."""
+"""The features that the node code of this release supports, regardless of hardware."""
 
 
 def accelerators_in(features: Iterable[str]) -> list[str]:
+    """Return the names of the accelerators that a node advertises among its features."""
     return [name.removeprefix(ACCELERATOR) for name in features if name.startswith(ACCELERATOR)]
 
 
 def best_first(accelerators: Iterable[str]) -> list[str]:
+    """Sort accelerator names in the order of `PREFERRED_ACCELERATORS`, with unknown ones last."""
     ranks = {name: rank for rank, name in enumerate(PREFERRED_ACCELERATORS)}
     return sorted(accelerators, key=lambda name: ranks.get(name, len(ranks)))
 
 
 def features_of(spec: JobSpec) -> frozenset[str]:
-    """The features that a node needs to guard this job, or to hold a shard of it."""
+    """Return the features that a node needs in order to replicate this job or run its shards."""
     works: list[JobSpec | StageSpec] = [spec, *spec.stages]
     parts = [part for work in works for part in (work, work.limits, *work.files)]
-    shards = spec.shards if _added_fields(type(spec.shards[0])) else ()  # up to 10,000
+    # A job may have 10,000 shards, so skip them unless `ShardSpec` has any added fields.
+    shards = spec.shards if _added_fields(type(spec.shards[0])) else ()
     return frozenset(
         f"job.{name}"
         for part in (*parts, *shards, spec.placement, spec.placement.region)

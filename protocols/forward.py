@@ -1,4 +1,8 @@
-"""Packets, forwarded hop by hop: each node has custody until the next one accepts."""
+"""Packets and the messages that forward them hop by hop with custody transfer.
+
+Each node keeps a packet until the next hop has acknowledged it. A message authentication code (MAC)
+lets the destination verify the packet's source.
+"""
 
 from __future__ import annotations
 
@@ -28,18 +32,32 @@ from protocols.priority import Priority
 from protocols.types import Instant, NodeId, PacketId
 
 DOMAIN = b"meshd/packet/1\n"
-"""In front of the bytes that the `mac` of a packet covers, so that it fits no other message."""
+"""Domain separation prefix of packet MACs.
+
+It is prepended to the authenticated bytes, so that a packet's MAC is valid for no other message.
+"""
 
 MAC_BYTES = 16
+"""Length of a packet's message authentication code (MAC)."""
 
 Authenticator: TypeAlias = Callable[[NodeId, bytes], bytes]
-"""(another node, message) -> MAC_BYTES that only the two nodes can compute; none if its id contains
-no key. An argument, as a `Signer` is.
+"""A function that computes a message's MAC with the key shared with another node.
+
+It takes the other node's id and the message, and returns `MAC_BYTES` bytes that only the two nodes
+can compute, or b"" if the id contains no public key. Like a `Signer`, it is passed in so that a
+simulation can replace it.
 """
 
 
 class PacketIds:
-    """Ids for the packets of one author, never used twice, also after a restart."""
+    """Generates packet ids for one sender that stay unique across restarts.
+
+    An id combines the end of the node's id, a label, the current time and a counter.
+
+    Args:
+        author: The node that sends the packets.
+        use: A short label that distinguishes this generator from others on the same node.
+    """
 
     def __init__(self, author: NodeId, use: str) -> None:
         self._prefix = f"{author[-8:]}{use}"
@@ -51,60 +69,79 @@ class PacketIds:
 
 
 def answer_id(packet: PacketId, mark: str) -> PacketId:
-    """The id of the one answer to a packet: that of the packet with a mark, still a valid id."""
+    """Derive the id of the reply to a packet by appending the suffix `mark` to the packet's id.
+
+    Leading characters are dropped if necessary, to stay within `PACKET_ID_MAX`.
+    """
     return PacketId(packet[-(PACKET_ID_MAX - len(mark)) :] + mark)
 
 
 class Hop(msgspec.Struct, frozen=True, array_like=True):
-    """A node on the path of a packet, and when the packet came there (mission time)."""
+    """One entry in a packet's recorded path: a node, and the mission time of arrival there."""
 
     node: Node_
     arrived_at: Nanoseconds
 
 
 class TransferHint(msgspec.Struct, frozen=True, array_like=True):
-    """The bytes that the destination of a packet will fetch from its source, over the same
-    links.
+    """A packet's notice of a bulk transfer that is expected to follow along the same path.
+
+    Each node on the path adds the transfer to its estimate of the outgoing link's load, and records
+    in the hint how busy that link already is.
     """
 
     size_bytes: Annotated[int, Meta(ge=0, le=HAUL_BYTES_MAX)]
-    """0: only ask for `behind_ns`."""
+    """Number of bytes that the packet's destination will fetch from its source.
+
+    A value of 0 announces no transfer and only measures `behind_ns`.
+    """
     behind_ns: Nanoseconds = 0
-    """How long the busiest link so far needs for the transfers announced before."""
+    """Time that the busiest link on the path so far needs for transfers announced earlier."""
 
 
 class Packet(msgspec.Struct, frozen=True, array_like=True, tag="packet"):
-    """`dead` lists links that were down on the way, so that later hops do not try them again.
-
-    A relay writes a `durable` packet to disk before it accepts it. `mac` proves to the destination
-    that the source has sent these bytes.
-    """
+    """A payload that travels from a source node to a destination node by store-and-forward."""
 
     id: Packet_
+    """An id that the source chooses and never reuses, by which duplicates are detected."""
     source: Node_
     destination: Node_
     port: Name
+    """Name of the component or application that receives the payload at the destination."""
     payload: Annotated[bytes, Meta(max_length=PAYLOAD_BYTES_MAX)]
     sent_at: Nanoseconds
     expires_at: Nanoseconds
+    """Mission time from which nodes drop the packet instead of forwarding or delivering it."""
     hop_limit: Annotated[int, Meta(ge=0, le=HOP_LIMIT_MAX)]
     hops: Annotated[tuple[Hop, ...], Meta(max_length=HOP_LIMIT_MAX + 1)] = ()
+    """The nodes that the packet has visited so far, starting with its source."""
     dead: Annotated[tuple[tuple[Node_, Node_], ...], Meta(max_length=DEAD_LINKS_MAX)] = ()
+    """Links that later hops should avoid, as (from, to) pairs, such as those found to be down."""
     durable: bool = False
+    """Whether each relay must write the packet to disk before acknowledging it."""
     priority: Priority = Priority.INTERACTIVE
     mac: Annotated[bytes, Meta(max_length=MAC_BYTES)] = b""
+    """Message authentication code, which proves to the destination that the source sent this."""
     haul: TransferHint | None = None
+    """Notice of a bulk transfer that this packet will cause, or None if there is none."""
 
 
 class ExtendedPacket(Packet, frozen=True, kw_only=True):
-    """A packet of a later release, with the fields that are unknown here as they came."""
+    """A packet with extra trailing fields, which are preserved when it is forwarded.
+
+    The fields come from a later release, or hold the path chosen by a user's routing rule.
+    """
 
     tail: tuple[msgspec.Raw, ...]
+    """The extra fields as undecoded msgpack, exactly as they were received."""
 
 
 def path_of(packet: Packet) -> tuple[int, ...]:
-    """The sites that a user's routing rule has chosen, from the receiver on: the first field of
-    the tail. Empty where there is none, or something else.
+    """Return the path that a user's routing rule has stored in a packet (source routing).
+
+    The path is the first extra field of the packet. It lists site indices in the contact plan,
+    starting with the node that receives the packet. The result is empty if that field is absent or
+    is not a path.
     """
     if isinstance(packet, ExtendedPacket):
         with suppress(*MALFORMED):
@@ -113,7 +150,7 @@ def path_of(packet: Packet) -> tuple[int, ...]:
 
 
 def with_path(packet: Packet, path: tuple[int, ...]) -> Packet:
-    """The packet with another path."""
+    """Return the packet with `path` stored as its source route, keeping any other extra fields."""
     if path == path_of(packet):
         return packet
     field = msgspec.Raw(_encode(path))
@@ -123,7 +160,10 @@ def with_path(packet: Packet, path: tuple[int, ...]) -> Packet:
 
 
 def covered(packet: Packet) -> bytes:
-    """The bytes that the `mac` of a packet covers: all that no hop changes."""
+    """Return the bytes that a packet's MAC authenticates.
+
+    They are the domain prefix, the header fields that no relay changes, and the payload.
+    """
     head = (
         *(packet.id, packet.source, packet.destination, packet.port),
         *(packet.sent_at, packet.expires_at, packet.hop_limit, packet.durable, packet.priority),
@@ -132,13 +172,16 @@ def covered(packet: Packet) -> bytes:
 
 
 def authentic(packet: Packet, authenticator: Authenticator) -> Packet:
-    """The packet with its `mac`, as its source sends it."""
+    """Return a copy of the packet with its MAC filled in. Only the source can do this."""
     mac = authenticator(packet.destination, covered(packet))
     return msgspec.structs.replace(packet, mac=mac)
 
 
 def is_authentic(packet: Packet, me: NodeId, authenticator: Authenticator) -> bool:
-    """Whether the `mac` is valid. Only the two ends can check that: `me` is one of them."""
+    """Return whether a packet's MAC is valid.
+
+    Only the two endpoints share the key, so `me` must be the packet's source or destination.
+    """
     other = packet.destination if packet.source == me else packet.source
     mac = authenticator(other, covered(packet))
     return mac != b"" and compare_digest(mac, packet.mac)
@@ -151,22 +194,28 @@ _decode_path: Callable[[msgspec.Raw], tuple[int, ...]] = msgspec.msgpack.Decoder
 
 
 class Accepted(msgspec.Struct, frozen=True, array_like=True, tag="accepted"):
-    """The sender now has custody of a packet, which had `hop` hops behind it."""
+    """A hop-by-hop acknowledgement: its sender has taken custody of a packet."""
 
     packet: Packet_
     hop: Annotated[int, Meta(ge=0, le=HOP_LIMIT_MAX + 1)]
+    """Length of the packet's `hops` as received, which tells repeated visits apart."""
 
 
 class Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused"):
-    """The sender does not accept a packet: keep custody, and try another path."""
+    """A negative acknowledgement: its sender will not take custody of a packet.
+
+    The previous hop keeps the packet and tries another path, or retries later if the code is
+    "busy".
+    """
 
     packet: Packet_
     hop: Annotated[int, Meta(ge=0, le=HOP_LIMIT_MAX + 1)]
+    """Length of the packet's `hops` as received, which tells repeated visits apart."""
     code: Code
 
 
 class Part(msgspec.Struct, frozen=True, array_like=True):
-    """A payload in a parcel, with the id and port that a packet of its own would have."""
+    """One payload in a `Parcel`, with the id and port that it would have as a separate packet."""
 
     packet: Packet_
     port: Name
@@ -174,13 +223,18 @@ class Part(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Parcel(msgspec.Struct, frozen=True, array_like=True, tag="parcel"):
-    """The payload of a packet that carries several, each handled as if it had come alone."""
+    """A batch of payloads for the same destination, sent as the payload of a single packet.
+
+    The destination handles each part as if it had arrived in its own packet.
+    """
 
     parts: Annotated[tuple[Part, ...], Meta(min_length=1, max_length=PARCEL_PARTS_MAX)]
 
 
 class Undelivered(msgspec.Struct, frozen=True, array_like=True, tag="undelivered"):
-    """The payload of a report to the source: its packet was given up, with the reason."""
+    """A report to a packet's source that a node has dropped the packet, with the reason
+    as `code`.
+    """
 
     packet: Packet_
     port: Name

@@ -1,29 +1,40 @@
-"""Frames: each payload follows its length in 4 bytes, big-endian."""
+"""Length-prefixed framing for libp2p streams.
+
+A frame is a payload preceded by its length as a four-byte big-endian integer.
+"""
 
 from __future__ import annotations
 
 from protocols.errors import ProtocolError
 
 LENGTH_BYTES = 4
+"""Size of the length prefix at the start of each frame."""
 
 FRAME_BYTES_MAX = 262_144
-"""The longest payload: about one yamux window (256 KiB), so that no frame delays others for
-long.
+"""Maximum size of a frame's payload.
+
+It is about one yamux window (256 KiB), so that one frame cannot delay others for long.
 """
 
 
 def encode_frame(payload: bytes) -> bytes:
-    """The bytes of one frame. ValueError if the payload is empty or too long, which is a bug."""
+    """Return a payload with its length prefix, ready to be written to a stream.
+
+    Raises:
+        ValueError: If the payload is empty or exceeds `FRAME_BYTES_MAX`, which is a bug in the
+            caller.
+    """
     if not 0 < len(payload) <= FRAME_BYTES_MAX:
         raise ValueError(f"a frame carries 1 to {FRAME_BYTES_MAX} bytes, not {len(payload)}")
     return len(payload).to_bytes(LENGTH_BYTES, "big") + payload
 
 
 class FrameDecoder:
-    """Turns chunks of a byte stream, cut anywhere, back into payloads.
+    """Reassembles frame payloads from a byte stream that arrives in arbitrary pieces.
 
-    Holds at most one unfinished frame. Its results do not depend on how the bytes were cut: frames
-    before a fault are returned first, and the next call raises the fault.
+    The decoder buffers at most one incomplete frame. Its results do not depend on how the stream is
+    split: valid frames that precede an error are returned first, and the next call raises the
+    error.
     """
 
     def __init__(self) -> None:
@@ -31,7 +42,11 @@ class FrameDecoder:
         self._fault: ProtocolError | None = None
 
     def feed(self, data: bytes) -> list[bytes]:
-        """The payloads that these bytes complete. ProtocolError "frame-too-long", "frame-empty"."""
+        """Add received bytes, and return the payloads of the frames that they complete.
+
+        Raises:
+            ProtocolError: "frame-too-long" or "frame-empty" if a length prefix is invalid.
+        """
         self.check()
         buffer = self._buffer
         buffer += data
@@ -52,13 +67,18 @@ class FrameDecoder:
         return frames
 
     def check(self) -> None:
-        """Raise the fault that follows the frames already returned, if there is one."""
+        """Raise the deferred error, if an invalid frame followed the frames already returned."""
         if self._fault is not None:
             self._buffer.clear()
             raise self._fault
 
     def close(self) -> None:
-        """The stream has ended. ProtocolError "frame-truncated" if that was inside a frame."""
+        """Check that the stream has ended cleanly, at a frame boundary.
+
+        Raises:
+            ProtocolError: "frame-truncated" if it ended inside a frame, or a deferred framing
+                error.
+        """
         self.check()
         if self._buffer:
             raise ProtocolError(
@@ -67,6 +87,7 @@ class FrameDecoder:
 
 
 def _fault_of(length: int) -> ProtocolError | None:
+    """Return the error for a frame with this payload length, or None if the length is valid."""
     if length == 0:
         return ProtocolError("frame-empty", "a frame of 0 bytes")
     if length > FRAME_BYTES_MAX:

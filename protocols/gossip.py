@@ -1,8 +1,13 @@
-"""Gossip over one link: new statements are announced and asked for, and digests find the rest.
+"""The gossip messages with which two neighbours synchronise their signed statements.
 
-The tag of a statement stands for its author and kind, its mark for its content (`tag.py`). Tags are
-evenly spread, so each range of them has its share of all statements, and two nodes with the same
-sum of marks in a range (modulo 2^63) hold the same statements there.
+New statements spread by lazy push: a node announces them with `Have`, and a neighbour that lacks
+them sends `Ask` and receives `Records`. Anti-entropy with `Digest` and `Listing` repairs whatever
+was missed.
+
+Messages refer to statements by two hashes (see `protocols.tag`). The tag identifies the author and
+kind, and the mark identifies the content. Tags are uniformly distributed, so equal ranges of tags
+contain similar numbers of statements. Two nodes whose marks in a range have the same sum (modulo
+2^63) hold the same statements in that range.
 """
 
 from __future__ import annotations
@@ -25,65 +30,84 @@ from protocols.tag import TAG_BITS, TAG_MAX, Tag
 
 
 class Held(msgspec.Struct, frozen=True, array_like=True):
-    """A statement by its tag and sequence."""
+    """A reference to one version of a statement: its tag (author and kind) and sequence number."""
 
     tag: Tag
     sequence: Count
 
 
 class Listed(Held, frozen=True, array_like=True):
-    """With its mark, which tells apart two statements with the same sequence."""
+    """An entry of a `Listing`: a statement's tag and sequence number, plus its content hash."""
 
     mark: Tag
+    """Hash of the statement's bytes, which distinguishes versions with equal sequence numbers."""
 
 
 class Span(msgspec.Struct, frozen=True, array_like=True):
-    """The statements whose tags begin with the first `bits` bits of `low`; its other bits are 0."""
+    """A checksum of the statements that a node holds in one range of tags.
+
+    The range consists of all tags whose first `bits` bits equal those of `low`, like an IP prefix.
+    """
 
     low: Tag
+    """The first tag of the range. Its bits after the prefix are 0."""
     bits: Annotated[int, Meta(ge=0, le=TAG_BITS)]
     count: Count
+    """Number of statements that the node holds in the range."""
     sum: Tag
+    """Sum of the marks (content hashes) of the statements in the range, modulo 2^63."""
 
     @property
     def high(self) -> int:
-        """The last tag of the span."""
+        """The last tag in the range, inclusive."""
         return self.low | (TAG_MAX >> self.bits)
 
 
 class Digest(msgspec.Struct, frozen=True, array_like=True, tag="digest"):
-    """All statements of the sender, as sums. A node that differs in a span answers with details.
+    """An anti-entropy message with checksums of the statements that its sender holds.
 
-    If `roster` is set, the sender also holds the roster with that digest, which is left out.
+    For each span that differs from its own, the receiver replies with a `Listing` or with a digest
+    of smaller spans.
     """
 
     spans: Annotated[tuple[Span, ...], Meta(max_length=DIGEST_SPANS_MAX)]
     roster: Name = ""
+    """Hash of the roster (preloaded statements) that the checksums omit, or "" if they
+    omit none.
+    """
 
 
 class Listing(msgspec.Struct, frozen=True, array_like=True, tag="listing"):
-    """All statements of the sender with tags from `low` to `high`."""
+    """An anti-entropy message that lists every statement its sender holds in a range of tags.
+
+    The range extends from `low` to `high`, both inclusive.
+    """
 
     low: Tag
     high: Tag
     held: Annotated[tuple[Listed, ...], Meta(max_length=DIGEST_ENTRIES_MAX)]
     roster: Name = ""
+    """Hash of the roster (preloaded statements) that the list omits, or "" if it omits none."""
 
 
 class Have(msgspec.Struct, frozen=True, array_like=True, tag="have"):
-    """The sender holds these statements and sends them on request."""
+    """An announcement of statements that the sender holds, which the receiver may request."""
 
     held: Annotated[tuple[Held, ...], Meta(max_length=DIGEST_ENTRIES_MAX)]
 
 
 class Ask(msgspec.Struct, frozen=True, array_like=True, tag="ask"):
-    """Request the statements with these tags."""
+    """A request for the statements with the given tags, which is answered with `Records`."""
 
     tags: Annotated[tuple[Tag, ...], Meta(max_length=DIGEST_ENTRIES_MAX)]
 
 
 class Records(msgspec.Struct, frozen=True, array_like=True, tag="records"):
-    """Statements. A beacon travels `hops` hops beyond the receiver; all others go everywhere."""
+    """A batch of signed statements sent to a neighbour."""
 
     records: Annotated[tuple[Record, ...], Meta(max_length=RECORDS_MAX)]
     hops: Annotated[int, Meta(ge=0, le=HOPS_EVERYWHERE)] = HOPS_EVERYWHERE
+    """Number of further hops that the load beacons in this batch may travel past the receiver.
+
+    All other statements spread through the whole mesh, and are sent with `HOPS_EVERYWHERE`.
+    """

@@ -1,7 +1,8 @@
-"""Raft messages between the nodes that replicate the record of one job (port "guard").
+"""The Raft messages between a job's guardians, the nodes that replicate it (port "guard").
 
-Each state of the record has a number, (term, version): a term has one leader, which alone creates
-versions. A state on the disks of a majority is committed (`settled`).
+The guardians replicate one record, a set of rows, instead of a log. Each state of the record is
+identified by (term, version). A term has one leader, and only that leader creates new versions. A
+state is committed (`settled` on the wire) once a majority of the guardians have it on disk.
 """
 
 from __future__ import annotations
@@ -23,78 +24,99 @@ from protocols.bounds import (
 )
 
 TERM_MAX = 1 << 20
+"""Highest Raft term that a job's replication group may reach."""
 
 Term: TypeAlias = Annotated[int, Meta(ge=0, le=TERM_MAX)]
+"""A Raft term number, which increases with each election."""
+
 Version: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 40)]
+"""The number of one state of a job's replicated record, comparable to a Raft log index."""
+
 Members: TypeAlias = Annotated[tuple[Node_, ...], Meta(max_length=GUARDIANS_MAX)]
+"""The node ids of a job's guardians, which are the voting members of its Raft group."""
 
 
 class Row(msgspec.Struct, frozen=True, array_like=True):
-    """One row of a job's record."""
+    """One key-value pair of a job's replicated record."""
 
     key: Annotated[str, Meta(max_length=32)]
     value: Annotated[bytes, Meta(max_length=ROW_BYTES_MAX)]
 
 
 class AppendRows(msgspec.Struct, frozen=True, array_like=True, tag="guard"):
-    """From the leader: store this state. Without rows it is a heartbeat."""
+    """The leader's request that a follower store a new state (Raft's AppendEntries).
+
+    A message that carries no rows and no new version is a heartbeat.
+    """
 
     job: Job_
     term: Term
     version: Version
     base: Version
-    """The rows changed since this version of the term; 0: all rows."""
+    """The version, in the same term, that `rows` is a delta against; 0 for a full snapshot."""
     settled: Version
-    """The newest committed version."""
+    """The newest version that the leader knows to be committed (Raft's `leaderCommit`)."""
     part: Annotated[int, Meta(ge=0, lt=PARTS_MAX)]
+    """Index of this message, from 0, among the `parts` messages that carry the state."""
     parts: Annotated[int, Meta(ge=1, le=PARTS_MAX)]
     members: Members
+    """The voting members of the group; during joint consensus, the new members."""
     before: Members
-    """While members change, the earlier ones: their majority is needed as well."""
+    """The old members during joint consensus, whose majority is also required; otherwise empty."""
     ends_at: Nanoseconds
+    """The job's deadline, in mission time."""
     rows: Annotated[tuple[Row, ...], Meta(max_length=16_384)]
 
 
 class AppendReply(msgspec.Struct, frozen=True, array_like=True, tag="guarded"):
-    """To the leader: this state is on the sender's disk."""
+    """A follower's reply to `AppendRows`, which reports the state that it has on disk."""
 
     job: Job_
     term: Term
-    """The newest known term: a leader of an older one steps down."""
+    """The highest term that the follower has seen. A leader of an older term must step down."""
     held_term: Term
+    """The term of the state that the follower has stored."""
     held_version: Version
+    """The version of the state that the follower has stored."""
     settled: Version
+    """The newest version that the follower knows to be committed."""
     whole: bool
-    """The blobs of the job are here as well."""
+    """Whether the follower also stores all of the job's blobs, which it needs to become leader."""
     behind: bool
-    """The rows are based on a version that is not here: send all."""
+    """Whether the follower lacks the delta's base version, so that it needs a full snapshot."""
 
 
 class RequestVote(msgspec.Struct, frozen=True, array_like=True, tag="seek"):
-    """The leader is silent, and the sender asks for votes in this term. `trial` is Raft's pre-vote,
-    which binds no voter.
-    """
+    """A candidate's request for a vote in `term`, sent after its election timeout has expired."""
 
     job: Job_
     term: Term
     held_term: Term
+    """The term of the state that the candidate has stored (Raft's `lastLogTerm`)."""
     held_version: Version
+    """The version of the state that the candidate has stored (Raft's `lastLogIndex`)."""
     trial: bool
+    """Whether this is a PreVote request, which changes no voter's term or vote."""
 
 
 class VoteReply(msgspec.Struct, frozen=True, array_like=True, tag="backed"):
-    """The answer to `RequestVote`; a node votes for one candidate in each term."""
+    """The reply to `RequestVote`. A node grants its vote to at most one candidate in each term."""
 
     job: Job_
     term: Term
+    """The term in which the candidate asked for the vote, copied from the request."""
     newest: Term
-    """The newest known term."""
+    """The highest term that the voter has seen."""
     trial: bool
+    """Whether this answers a PreVote request."""
     granted: bool
 
 
 class MemberRemoved(msgspec.Struct, frozen=True, array_like=True, tag="dismissed"):
-    """Since this state the receiver is no member any more: it deletes the record."""
+    """A notice that the receiver is not in a job's Raft group as of state (term, version).
+
+    The receiver deletes its copy of the job's record.
+    """
 
     job: Job_
     term: Term
@@ -102,16 +124,21 @@ class MemberRemoved(msgspec.Struct, frozen=True, array_like=True, tag="dismissed
 
 
 class CheckpointAvailable(msgspec.Struct, frozen=True, array_like=True, tag="ahead"):
-    """From the leader: a shard has saved this state. Fetch it, to be able to take over."""
+    """The leader's notice to the other guardians that it has a new checkpoint of a shard.
+
+    Each guardian fetches the checkpoint, so that the shard can resume from it after a failover.
+    """
 
     job: Job_
     shard: ShardIndex
     state: Cid_
+    """The CID of the checkpoint, which can be fetched from the leader."""
     ran_ns: Nanoseconds
-    """How long the shard had run by then."""
+    """Total time for which the shard had run when it saved the checkpoint."""
 
 
 RaftMessage: TypeAlias = AppendRows | AppendReply | RequestVote | VoteReply | MemberRemoved
-"""The messages of Raft itself."""
+"""Any message of the Raft protocol proper, which excludes checkpoint notices."""
 
 GuardMessage: TypeAlias = RaftMessage | CheckpointAvailable
+"""Any message on packet port "guard"."""

@@ -1,7 +1,9 @@
-"""Messages about shards: offers, leases, results and their delivery (port "job").
+"""Messages that place shards on nodes, maintain their leases and deliver results (port "job").
 
-The coordinator of a job offers a shard to a node, the holder, which renews its lease until the end.
-The sink fetches the output.
+A job's coordinator probes candidate nodes and offers each shard to one of them. The node that
+accepts, called the holder, runs the shard and renews its lease until the coordinator releases it.
+The job's sink fetches the output directly from the holder. A lease is identified by (job, shard,
+epoch), where the epoch is a fencing token.
 """
 
 from __future__ import annotations
@@ -39,191 +41,248 @@ from protocols.sketch import Sketch
 
 
 class Probe(msgspec.Struct, frozen=True, array_like=True, tag="probe"):
-    """Ask when a node could start such work, and reserve a slot until an offer, or for
-    `hold_ns`.
+    """A coordinator's query of when a node could start some work, which is answered with `Bid`.
+
+    The node reserves a slot until an offer arrives or `hold_ns` has passed.
     """
 
     ask: Nanoseconds
-    """A unique id of this question."""
+    """An id that is unique among the sender's probes, which the `Bid` echoes."""
     kind: Kind
     priority: JobPriority
     work_ns: WorkNanoseconds
-    """The work for which a slot is reserved: as much as is likely to be offered."""
+    """Run time to reserve, which is the amount of work that the node is likely to be offered."""
     hold_ns: WorkNanoseconds
+    """Time after which the node drops the reservation if no offer has arrived."""
 
 
 class Bid(msgspec.Struct, frozen=True, array_like=True, tag="bid"):
-    """The answer: when slots are free for the work, earliest first, from the arrival of the
-    probe.
-    """
+    """A node's reply to a `Probe`, which says when it could start the work. It is not binding."""
 
     ask: Nanoseconds
+    """The id of the probe that this bid answers."""
     code: Code
-    """"ok", or why the node would decline."""
+    """The code "ok", or the error code with which the node would decline the work."""
     free_ns: Annotated[tuple[Nanoseconds, ...], Meta(max_length=BID_SLOTS_MAX)]
+    """Time until each of the node's slots is free, from the probe's arrival, earliest first."""
     speed: Annotated[float, Meta(ge=SPEED_MIN, le=SPEED_MAX)]
+    """The node's relative compute speed. At 1.0 a shard takes its estimated run time."""
     behind_ns: Nanoseconds = 0
-    """How long the links between the two nodes are busy with other transfers."""
+    """Time for which the links that the probe crossed are busy with other transfers."""
 
 
 class Steal(msgspec.Struct, frozen=True, array_like=True, tag="steal"):
-    """An idle node asks a busy one for a waiting shard."""
+    """A work-stealing request, with which an idle node asks a busy one for a queued shard."""
 
     kinds: Annotated[tuple[Name, ...], Meta(max_length=8)]
+    """The kinds of work that the idle node can run, such as "onnx"."""
     speed: Annotated[float, Meta(ge=SPEED_MIN, le=SPEED_MAX)]
+    """The idle node's relative compute speed, where 1.0 is nominal."""
 
 
 class Yield(msgspec.Struct, frozen=True, array_like=True, tag="yield"):
-    """A holder suggests an idle node for a shard, and keeps it until it is released."""
+    """A holder's proposal that the coordinator move a queued shard to an idle node.
+
+    The holder sends it after a `Steal` request, and keeps the shard until it receives a `Release`.
+    """
 
     job: Job_
     shard: ShardIndex
     epoch: Epoch
     node: Node_
+    """The idle node that asked for work."""
 
 
 class Input(msgspec.Struct, frozen=True, array_like=True):
-    """An input blob, and the node that has it."""
+    """One input of a shard: the CID of a blob, and the node from which to fetch it."""
 
     cid: Cid_
     node: Node_
 
 
 class Offer(LastFieldOptional, frozen=True, tag="offer"):
-    """Offer a shard under a lease, which ends `lease_ns` after the last renewal has arrived."""
+    """A coordinator's request that a node run a shard, answered with `Accept` or `Decline`.
+
+    The node holds the shard under a lease, which expires if no renewal arrives for `lease_ns`.
+    """
 
     job: Job_
     shard: ShardIndex
     epoch: Epoch
     kind: Kind
     model: Cid_ | None
+    """The CID of the ONNX model or WebAssembly module to run, or None if there is none."""
     inputs: Annotated[tuple[Input, ...], Meta(max_length=INPUTS_MAX + 1)]
     files: Files
     command: Command
     limits: Limits
     estimate_ns: WorkNanoseconds
+    """The shard's run time on a node of speed 1, as estimated in the job's specification."""
     lease_ns: WorkNanoseconds
     ends_at: Nanoseconds
-    """The deadline of the job."""
+    """The job's deadline in mission time, at which the holder discards the shard."""
     priority: JobPriority
     sketch: bool = False
-    """Whether `Finished` must have a sketch of the output."""
+    """Whether the holder must include a `Sketch` of the output in its `Finished` report."""
     state: Cid_ | None = None
-    """The state saved by an earlier holder, from which to resume; the sender has it."""
+    """The CID of the checkpoint to resume from, or None to start from the beginning.
+
+    An earlier holder saved the checkpoint, and the coordinator has a copy.
+    """
     guardians: Members = ()
-    """The nodes that replicate the job: if the sender is silent, renewals go to them."""
+    """The nodes that replicate the job, which receive the renewals if the coordinator fails."""
     waits_ns: WorkNanoseconds | None = None
-    """For a pipeline: reserve a slot from then on, fetch the inputs that exist, and start at
-    `InputsReady`."""
+    """Expected delay until a pipeline shard can start, or None if the shard may start at once.
+
+    If it is set, the holder reserves a slot from that time on, prefetches the inputs that already
+    exist, and waits for `InputsReady`.
+    """
     expected_ns: WorkNanoseconds | None = None
-    """Measured on earlier shards, at speed 1; None: only `estimate_ns` is known."""
+    """The expected run time at speed 1, learned from earlier shards; None to use `estimate_ns`."""
     ran_ns: Nanoseconds = 0
-    """How long the shard had run when it saved `state`."""
+    """Total time for which the shard had run when the checkpoint `state` was saved."""
     sink: Node_ | None = None
-    """The node to which a small output is sent before `Finished`; None: not needed yet."""
+    """The node to which the holder pushes a small output before it reports `Finished`.
+
+    It is None if the output is not to be delivered yet, because it feeds other shards or must be
+    verified first.
+    """
     options: RunOptions | None = None
-    """Only to nodes with the features of the job."""
+    """Job settings added after release 0.1.0, sent only to nodes that support them; else None."""
 
 
 class InputsReady(msgspec.Struct, frozen=True, array_like=True, tag="feed"):
-    """A waiting shard of a pipeline can start, or has another expected start."""
+    """The coordinator's signal that a waiting pipeline shard can start, or a new expected delay."""
 
     job: Job_
     shard: ShardIndex
     epoch: Epoch
     inputs: Annotated[tuple[Input, ...], Meta(max_length=INPUTS_MAX)]
-    """The outputs of other shards that it reads."""
+    """The outputs of other shards that this shard reads, after the inputs in its offer."""
     waits_ns: WorkNanoseconds | None = None
-    """It cannot start yet: reserve the slot from then on instead."""
+    """None if the shard can start now; otherwise the new expected delay until it can.
+
+    The holder moves its slot reservation accordingly.
+    """
 
 
 class Accept(msgspec.Struct, frozen=True, array_like=True, tag="accept"):
+    """A node's confirmation that it holds a shard, in reply to an `Offer` or `Adopt`."""
+
     job: Job_
     shard: ShardIndex
     epoch: Epoch
 
 
 class Decline(msgspec.Struct, frozen=True, array_like=True, tag="decline"):
+    """A node's refusal of an offered shard, or its return of a shard that it can no longer run."""
+
     job: Job_
     shard: ShardIndex
     epoch: Epoch
     code: Code
     until: Nanoseconds = 0
-    """When the node could accept it; 0: unknown."""
+    """Mission time from which the node could accept the shard, or 0 if that is unknown."""
 
 
 class Leased(msgspec.Struct, frozen=True, array_like=True):
+    """One entry of a `Renew` message, which identifies a lease that the sender still holds."""
+
     job: Job_
     shard: ShardIndex
     epoch: Epoch
     unfed: bool = False
-    """It waits for `InputsReady`."""
+    """Whether the shard is part of a pipeline and is still waiting for `InputsReady`."""
 
 
 class Renew(msgspec.Struct, frozen=True, array_like=True, tag="renew"):
-    """Renew the leases of these shards."""
+    """A holder's periodic heartbeat to a coordinator, which extends the leases that it lists."""
 
     leases: Annotated[tuple[Leased, ...], Meta(max_length=SHARDS_RENEWED_MAX)]
 
 
 class NotLeader(msgspec.Struct, frozen=True, array_like=True, tag="heirs"):
-    """The sender does not lead this job; one of these nodes does: renew the lease there."""
+    """A redirect to a shard's holder from a node that does not lead the shard's job.
+
+    One of `guardians` is the leader, so the holder should send its renewals to them.
+    """
 
     job: Job_
     guardians: Members
 
 
 class Adopt(msgspec.Struct, frozen=True, array_like=True, tag="adopt"):
-    """A new leader takes over a lease: it replaces the epoch `held` by its own."""
+    """A new leader's notice that it takes over a lease that an earlier leader granted.
+
+    The shard keeps running on its holder under the new `epoch`.
+    """
 
     job: Job_
     shard: ShardIndex
     epoch: Epoch
     held: Epoch
+    """The old epoch, under which the holder currently holds the shard."""
     guardians: Members
 
 
 class Finished(msgspec.Struct, frozen=True, array_like=True, tag="finished"):
-    """The shard has ended: "ok" with its output, or why it failed."""
+    """A holder's report to the coordinator that a shard has succeeded or failed."""
 
     job: Job_
     shard: ShardIndex
     epoch: Epoch
     code: Code
+    """The code "ok" on success, otherwise the error code of the failure."""
     message: Text
     output: Cid_ | None
+    """The CID of the shard's output, which the holder stores, or None if the shard failed."""
     output_bytes: Annotated[int, Meta(ge=0, le=BLOB_BYTES_MAX)]
     wall_ns: Nanoseconds
+    """Wall-clock duration of the run."""
     receipt: SignedReceipt | None = None
-    """The cost of the run; a result without it does not count."""
+    """The holder's signed record of what the run cost. A result without one is rejected."""
     sketch: Sketch | None = None
-    """If the offer has asked for it."""
+    """A sketch of the output for approximate comparison, or None unless the offer asked for one."""
 
 
 class LogOutput(LastFieldOptional, frozen=True, tag="said"):
-    """What the shard has written to standard error since the last such message."""
+    """Text that a running shard has written since the holder's last such message.
+
+    The text is from standard error, unless `stdout_offset` is set.
+    """
 
     job: Job_
     shard: ShardIndex
     epoch: Epoch
     text: Annotated[str, Meta(max_length=STDERR_CHARACTERS_MAX)]
     stdout_offset: Count | None = None
-    """The text is standard output instead, from this byte on, as Latin-1."""
+    """Byte offset of `text` within standard output, or None if it is from standard error.
+
+    Standard output is decoded as Latin-1, so that each character stands for one byte.
+    """
 
 
 class CheckpointSaved(msgspec.Struct, frozen=True, array_like=True, tag="saved"):
-    """The shard has saved its state, a blob at the sender: fetch it, in case the sender is lost."""
+    """A holder's notice that a shard has saved a checkpoint.
+
+    The coordinator fetches the checkpoint, so that another node can resume if the holder is lost.
+    """
 
     job: Job_
     shard: ShardIndex
     epoch: Epoch
     state: Cid_
+    """The CID of the checkpoint, which can be fetched from the holder."""
     ran_ns: Nanoseconds
-    """How long it had run by then, with all its holders."""
+    """Total time for which the shard had run at the checkpoint, summed over all its holders."""
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True, tag="release"):
-    """End a lease and stop the shard: it is delivered, cancelled or given to another node."""
+    """The coordinator's notice that a lease has ended, so the holder must stop and drop the shard.
+
+    `code` gives the reason, for example that the result was delivered, the job was cancelled or the
+    shard has moved to another node.
+    """
 
     job: Job_
     shard: ShardIndex
@@ -232,38 +291,45 @@ class Release(msgspec.Struct, frozen=True, array_like=True, tag="release"):
 
 
 class ResultReady(LastFieldOptional, frozen=True, tag="ready"):
-    """To the sink: a result can be fetched from its holder."""
+    """The coordinator's request that the job's sink fetch a shard's output from its holder."""
 
     job: Job_
     shard: ShardIndex
     epoch: Epoch
     result: ShardIndex
-    """The shard whose output it is: `shard`, unless that is a copy for verification."""
+    """The shard that the output belongs to.
+
+    It equals `shard`, unless `shard` is the number of a copy that was run for verification.
+    """
     name: Name
+    """The job's human-readable name."""
     shards: Count
+    """Total number of results that the job delivers to the sink."""
     output: Cid_
     holder: Node_
     home: Node_ | None = None
-    """The node that first accepted the job, if it is not the sender: it may report the same
-    result.
+    """The node that originally accepted the job, or None if that is the sender.
+
+    It lets the sink recognise a result that another leader of the same job has already announced.
     """
     kind: Kind | None = None
-    """What has made it; None from release 0.1.0."""
+    """The kind of work that produced the output, or None if the sender runs release 0.1.0."""
 
 
 class ResultStored(msgspec.Struct, frozen=True, array_like=True, tag="stored"):
-    """From the sink: the result is verified by hash and on disk."""
+    """The sink's confirmation that it has verified a result's hash and written it to disk."""
 
     job: Job_
     shard: ShardIndex
     epoch: Epoch
     output: Cid_
+    """The CID of the output that the sink has kept, which is the first that it stored."""
     byte_hops: Count = 0
-    """Its bytes, each times the links on its path."""
+    """Network cost of delivering the output, in bytes multiplied by links crossed."""
 
 
 class ResultUnavailable(msgspec.Struct, frozen=True, array_like=True, tag="unfetched"):
-    """From the sink: the result could not be fetched."""
+    """The sink's report that it could not fetch or store a result, with the reason as `code`."""
 
     job: Job_
     shard: ShardIndex
@@ -272,12 +338,12 @@ class ResultUnavailable(msgspec.Struct, frozen=True, array_like=True, tag="unfet
 
 
 HolderMessage: TypeAlias = Accept | Finished | Leased
-"""Messages that show that a node holds a shard."""
+"""Any message, or entry of a renewal, by which a node claims to hold a shard."""
 
 ShardMessage: TypeAlias = (
     Accept | Decline | LogOutput | CheckpointSaved | Finished | ResultStored | ResultUnavailable
 )
-"""Messages of a holder or a sink about one shard."""
+"""Any message that a holder or a sink sends to the coordinator about a single shard."""
 
 JobMessage: TypeAlias = (
     Probe
@@ -299,3 +365,4 @@ JobMessage: TypeAlias = (
     | ResultStored
     | ResultUnavailable
 )
+"""Any message on packet port "job"."""

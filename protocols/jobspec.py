@@ -1,4 +1,7 @@
-"""The specification of a job: what its shards run, on which inputs and nodes, how it is checked."""
+"""The specification of a job: what its shards run, their inputs, placement and verification.
+
+Unlike other wire structs, these are encoded as maps, and unknown keys are rejected.
+"""
 
 from __future__ import annotations
 
@@ -25,54 +28,76 @@ from protocols.bounds import (
 from protocols.types import Cid
 
 Kind: TypeAlias = Literal["onnx", "wasm", "command"]
+"""The kind of program that a shard runs: an ONNX model, a WebAssembly module or a command."""
 
 Command: TypeAlias = Annotated[tuple[Text, ...], Meta(max_length=256)]
+"""The argument vector of a shard's program."""
+
 JobPriority: TypeAlias = Annotated[int, Meta(ge=0, le=9)]
-"""The highest goes first."""
+"""A job's scheduling priority from 0 to 9. Shards with a higher priority start first."""
 
 FILE_PATH = r"\A(?!/)(?!(.*/)?\.{0,2}(/|\Z))[^\\\x00-\x1f\x7f]+\Z"
-"""Relative, with no empty, "." or ".." part, so that it stays inside its folder."""
+"""Pattern of a file path that cannot escape its directory.
+
+The path must be relative, and have no empty, "." or ".." component, no backslash and no control
+character.
+"""
 
 VariableName: TypeAlias = Annotated[
     str, Meta(max_length=128, pattern=r"\A[A-Za-z_][A-Za-z0-9_]*\Z")
 ]
 Environment: TypeAlias = Annotated[dict[VariableName, Text], Meta(max_length=64)]
+"""The environment variables of a shard's program, by name."""
 
 Parts: TypeAlias = dict[
     Cid_, Annotated[tuple[Cid_, ...], Meta(min_length=1, max_length=FILE_PARTS_MAX)]
 ]
-"""Of each large file, by its manifest: the blobs that it consists of, in order."""
+"""A map from the manifest CID of each large file to the CIDs of the file's parts, in order."""
 
 Accelerator: TypeAlias = Annotated[str, Meta(min_length=1, max_length=32, pattern=r"\A[a-z0-9]+\Z")]
-"""An execution provider of onnxruntime, as "cuda" for CUDAExecutionProvider."""
+"""The short name of an ONNX Runtime execution provider, such as "cuda" for
+CUDAExecutionProvider.
+"""
 
 CPU = "cpu"
+"""The accelerator name that selects no accelerator, so that a model runs on the CPU."""
+
 ANY_ACCELERATOR = "any"
+"""The accelerator name that lets each node use the best accelerator that it has."""
 
 TOLERANCE_MAX = 0.1
+"""Highest relative tolerance that a job may set for comparing the outputs of a model."""
+
 VERIFY = r"\A(none|dup|spot:(1|0?\.[0-9]{1,6})|vote:[3579])\Z"
+"""Pattern of a job's `verify` setting: "none", "dup", "spot:FRACTION" or "vote:N"."""
 
 
 class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """The limits of one shard, in bytes and real seconds, whatever the speed of the mission
-    clock.
+    """The resource limits of one shard.
+
+    Times are real seconds, regardless of the speed of the mission clock.
     """
 
     wall_s: Annotated[float, Meta(gt=0, le=86_400)] = 60.0
+    """Maximum wall-clock run time of the shard, in seconds."""
     memory_mb: Annotated[int, Meta(ge=16, le=1_048_576)] = 512
+    """Maximum memory of the shard's program, in mebibytes."""
     output_mb: Annotated[int, Meta(ge=1, le=1_024)] = 16
+    """Maximum size of the shard's output, in mebibytes."""
     fuel: Annotated[int, Meta(ge=0, le=1 << 62)] = 0
-    """About how many WebAssembly instructions; 0: limited by the wall time alone."""
+    """Approximate maximum number of WebAssembly instructions to execute; 0 for no such limit."""
     checkpoint_s: Annotated[float, Meta(ge=0, le=86_400)] = 0.0
-    """The shortest time between two copies of the state that its program saves; 0: it saves
-    none.
+    """Minimum interval between copies of the checkpoint that the program saves, in seconds.
+
+    A value of 0 disables checkpoints.
     """
 
 
 class File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A blob that a shard reads as a file, below its folder "files"."""
+    """A blob that is made available to a shard as a file in the shard's "files" directory."""
 
     path: Annotated[str, Meta(max_length=255, pattern=FILE_PATH)]
+    """Path of the file, relative to the shard's "files" directory."""
     cid: Cid_
 
 
@@ -80,7 +105,10 @@ Files: TypeAlias = Annotated[tuple[File, ...], Meta(max_length=FILES_MAX)]
 
 
 class StageSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What some shards of a job run, if that differs from the fields of the job."""
+    """An additional stage of a job, whose shards run a different program or settings.
+
+    For those shards, each field except `name` replaces the `JobSpec` field of the same name.
+    """
 
     name: Name
     kind: Kind
@@ -93,91 +121,129 @@ class StageSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class ShardSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """One shard: its input and its arguments."""
+    """The specification of one shard of a job: its input, arguments, stage and dependencies."""
 
     input: Cid_ | None = None
+    """The CID of the shard's own input blob, or None if it has none."""
     command: Command = ()
     stage: Annotated[int, Meta(ge=0, le=STAGES_MAX)] = 0
-    """0: the fields of the job; otherwise one of its `stages`, counted from 1."""
+    """The shard's stage: 0 for the job's own fields, or n for the job's `stages[n - 1]`."""
     takes: Annotated[tuple[ShardIndex, ...], Meta(max_length=INPUTS_MAX)] = ()
-    """Earlier shards whose outputs it reads after `input`; it starts when they exist."""
+    """Indices of earlier shards whose outputs this shard reads, after its own `input`.
+
+    The shard starts only when all of those outputs exist.
+    """
     weight: Annotated[float, Meta(gt=0, le=1_000)] = 1.0
-    """Its work, relative to the estimate of its stage."""
+    """The shard's expected run time as a multiple of its stage's `estimate_s`."""
 
 
 class RegionSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A circle around a point on the ground or, with `sky`, a right ascension and declination.
+    """A circular region that a satellite must be above in order to run a shard.
 
-    A point on the ground may move along a great circle, as a ship does.
+    The centre is a point on the ground or, if `sky` is true, a fixed direction in space. A point on
+    the ground may move along a great circle, for example to follow a ship.
     """
 
     latitude_deg: Annotated[float, Meta(ge=-90, le=90)]
+    """Latitude of the centre, or its declination if `sky` is true."""
     longitude_deg: Annotated[float, Meta(ge=-180, le=360)]
+    """Longitude of the centre, or its right ascension if `sky` is true."""
     radius_km: Annotated[float, Meta(gt=0, le=20_040)] = 1_000.0
+    """Radius of the region, measured along the ground."""
     sky: bool = False
+    """Whether the centre is given in celestial coordinates and does not rotate with the Earth."""
     speed_km_h: Annotated[float, Meta(ge=0, le=2_000)] = 0.0
+    """Ground speed at which the centre moves, or 0 for a fixed place."""
     heading_deg: Annotated[float, Meta(ge=0, le=360)] = 0.0
-    """At `at`, clockwise from north."""
+    """Direction in which the centre moves at time `at`, in degrees clockwise from north."""
     at: Nanoseconds = 0
-    """When a moving point is at these coordinates; 0: when the job is accepted."""
+    """Mission time at which a moving centre is at these coordinates; 0 for the job's acceptance."""
 
 
 class PlacementSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Where shards may run."""
+    """The constraints that restrict the nodes on which a job's shards may run."""
 
     labels: Annotated[tuple[Name, ...], Meta(max_length=32)] = ()
-    """A node must have all of them."""
+    """Labels that a node must all have in order to run the job's shards."""
     operator: Name = ""
-    """Its id."""
+    """The operator that must have certified a node, or "" for any.
+
+    A client may give the operator's name, which the daemon replaces with its id.
+    """
     nodes: Annotated[tuple[Node_, ...], Meta(max_length=256)] = ()
-    """Only these nodes; any if empty."""
+    """The only nodes that may run the job's shards. An empty tuple allows all nodes."""
     region: RegionSpec | None = None
-    """The node stays over it for as long as a shard is expected to run."""
+    """A region that a node must stay above for a shard's whole expected run, or None."""
     spread: Literal["", "planes", "operators"] = ""
-    """No two shards on one plane, or with one operator, while there are others."""
+    """An anti-affinity rule that spreads shards over orbital planes or operators; "" for none.
+
+    Two shards share a plane or an operator only if no unused one is available.
+    """
     sunlit: bool = False
+    """Whether a node must be in full sunlight for a shard's whole expected run."""
 
 
 class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A job as a daemon accepts it: every file is already a blob of that daemon."""
+    """The specification of a job in the form that a daemon accepts.
+
+    Files are referred to by CID, and must already be stored as blobs on that daemon.
+    """
 
     name: Name
     kind: Kind
     shards: Annotated[tuple[ShardSpec, ...], Meta(min_length=1, max_length=SHARDS_MAX)]
     sink: Node_ | None = None
-    """The node that gets the results; None: the submitter."""
+    """The node that collects the results, or None for the node to which the job is submitted."""
     model: Cid_ | None = None
+    """The CID of the ONNX model or WebAssembly module that the shards run, or None."""
     deadline_s: Annotated[float, Meta(gt=0, le=604_800)] = 600.0
+    """Seconds of mission time after submission at which an unfinished job fails."""
     estimate_s: Annotated[float, Meta(gt=0, le=86_400)] = 1.0
-    """How long a shard is expected to run on a node of speed 1."""
+    """Expected run time of one shard on a node of speed 1, in seconds."""
     limits: Limits = Limits()
     files: Files = ()
     output_bytes: Count = 0
-    """The expected size of the output of a shard; 0: unknown."""
+    """Expected size of one shard's output, or 0 if it is unknown."""
     stage: Name = ""
-    """The name of the stage that the fields of the job describe."""
+    """Name of the job's first stage, which is the one that the job's own fields describe."""
     stages: Annotated[tuple[StageSpec, ...], Meta(max_length=STAGES_MAX)] = ()
-    """More stages, to which shards refer."""
+    """The job's additional stages, which shards select with `ShardSpec.stage`."""
     priority: JobPriority = 5
     placement: PlacementSpec = PlacementSpec()
     verify: Annotated[str, Meta(max_length=16, pattern=VERIFY)] = "none"
+    """How results are verified by redundant execution.
+
+    "none" runs each shard once, and "dup" on two nodes that must agree. "spot:P" duplicates each
+    shard with probability P, and "vote:N" takes the majority of N runs.
+    """
     tolerance: Annotated[float, Meta(ge=0, le=TOLERANCE_MAX)] = 0.0
-    """How far two results of a model may differ and still count as equal, relative to their size;
-    0: not in a single bit."""
+    """Relative difference up to which two outputs of a model count as equal in verification.
+
+    A value of 0 requires identical bytes.
+    """
     guardians: Literal[0, 1, 3, 5, 7] = 0
-    """How many nodes replicate the record of the job, so that it survives their loss; 0: three, if
-    there are so many."""
+    """Number of nodes that replicate the job with Raft, so that it survives node failures.
+
+    A value of 0 selects three, or fewer if the mesh does not have enough nodes.
+    """
     env: Environment | UnsetType = UNSET
-    """Environment variables of its program."""
+    """Environment variables to set for the job's program."""
     accelerator: Accelerator | UnsetType = UNSET
-    """What its nodes must have and its models run on; "any": the best of each node."""
+    """The accelerator that a node must have and runs the job's models on.
+
+    With "any", each node uses its best accelerator.
+    """
     parts: Parts | UnsetType = UNSET
-    """The blobs of each model, input or file that is a manifest."""
+    """The part CIDs of each model, input or file that is too large for one blob, by
+    manifest CID.
+    """
     live_output: bool | UnsetType = UNSET
-    """Whether holders report standard output while a program runs."""
+    """Whether holders stream a program's standard output to the coordinator while it runs."""
 
     def work(self, shard: ShardSpec) -> JobSpec | StageSpec:
-        """What a shard of this job runs."""
+        """Return the settings that apply to a shard: its `StageSpec`, or the job itself for stage
+        0.
+        """
         return self.stages[shard.stage - 1] if shard.stage else self
 
     def stage_name(self, shard: ShardSpec) -> str:
@@ -185,7 +251,7 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     @property
     def cids(self) -> list[Cid]:
-        """Every blob of the job, once for each reference."""
+        """The CIDs of all blobs that the job refers to. A CID appears once for each reference."""
         works: list[JobSpec | StageSpec] = [self, *self.stages]
         cids = [work.model for work in works if work.model is not None]
         cids += [file.cid for work in works for file in work.files]
@@ -193,17 +259,21 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return cids + part_cids(self.parts or {})
 
     def parts_of(self, cids: Iterable[Cid | None]) -> Parts:
-        """The large files among these."""
+        """Return the entries of `parts` for those of `cids` that are manifests of large files."""
         parts = self.parts or {}
         return {cid: parts[cid] for cid in cids if cid is not None and cid in parts}
 
 
 def part_cids(parts: Parts) -> list[Cid]:
+    """Return the CIDs of all parts of the given large files as one flat list."""
     return [cid for cids in parts.values() for cid in cids]
 
 
 class RunOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """The fields of a job from after release 0.1.0, as far as one shard needs them."""
+    """The job settings added after release 0.1.0 that a node needs in order to run one shard.
+
+    The fields have the same meaning as in `JobSpec`. Those with default values are not encoded.
+    """
 
     env: Environment = {}
     accelerator: Accelerator = CPU
@@ -212,3 +282,4 @@ class RunOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
 
 
 NO_OPTIONS = RunOptions()
+"""The run options of a shard that uses none of the settings added after release 0.1.0."""

@@ -1,4 +1,8 @@
-"""Letters: messages between applications, kept until they are read (port "letter")."""
+"""Letters, the durable messages between applications, and their receipts (port "letter").
+
+The sender retransmits a letter until it is acknowledged or expires, and the receiver keeps it on
+disk until an application has read it.
+"""
 
 from __future__ import annotations
 
@@ -10,31 +14,40 @@ from msgspec import Meta
 from protocols.bounds import LETTER_BYTES_MAX, Code, Count, Name, Nanoseconds, Packet_
 
 INBOX = "inbox"
-"""The default port of a letter."""
+"""The application port to which a letter is delivered if the sender names none."""
 
 
 class Letter(msgspec.Struct, frozen=True, array_like=True, tag="letter"):
-    """Letters of a stream are read in the order of their numbers, which rise, with gaps.
+    """A durable message from an application on one node to an application on another.
 
-    A letter is not read before the one with number `after`, or until `gap_until`, when all earlier
-    ones have arrived or expired. Outside a stream the three are 0.
+    Letters in the same stream are delivered in the order of `number`. A letter is held back until
+    the letter numbered `after` is deliverable, or until `gap_until`. For a letter outside any
+    stream, these three fields are 0.
     """
 
     id: Packet_
+    """An id that stays the same in every retransmission, so that duplicates can be dropped."""
     port: Name
+    """Name of the mailbox at the destination from which an application reads the letter."""
     body: Annotated[bytes, Meta(max_length=LETTER_BYTES_MAX)]
     expires_at: Nanoseconds
     stream: Name = ""
+    """Name of the sender's ordered stream that the letter belongs to, or "" if it is unordered."""
     number: Count = 0
+    """Sequence number of the letter in its stream. Numbers increase, but may have gaps."""
     after: Count = 0
+    """Number of the latest earlier letter in the stream that is still unacknowledged, or 0."""
     gap_until: Nanoseconds = 0
+    """Mission time by which all earlier letters of the stream have arrived or expired."""
 
 
 class Receipt(msgspec.Struct, frozen=True, array_like=True, tag="receipt"):
-    """To the sender: "ok" if the letter is on the receiver's disk, else the reason."""
+    """The receiver's end-to-end acknowledgement of a letter."""
 
     letter: Packet_
     code: Code
+    """The code "ok" if the letter is on the receiver's disk, otherwise why it was refused."""
 
 
 LetterMessage: TypeAlias = Letter | Receipt
+"""Any message on packet port "letter"."""

@@ -1,4 +1,4 @@
-"""The handshake of a link, its heartbeats, and its end."""
+"""The messages that open, monitor and close a link between two neighbouring nodes."""
 
 from __future__ import annotations
 
@@ -11,41 +11,54 @@ from protocols.bounds import FEATURES_MAX, Code, Name, Nanoseconds, Node_, Text
 from protocols.certificate import SignedCertificate
 
 PROTOCOL = "/meshd/link/1.0.0"
+"""The libp2p protocol id of the stream that forms a link. It is the same for all versions."""
+
 VERSION = 5
-"""Both ends must speak the same version."""
+"""Version of the link protocol. A link is refused unless both ends have the same version."""
 
 FEATURES = ("bye",)
-"""Optional features of this end by name: new ones need no other version."""
+"""The optional link features that this release advertises in every `Hello`.
+
+Features are negotiated by name, so adding one does not require a new protocol version.
+"""
 
 INSTANCE_FEATURE = "instance"
-"""Named in addition by a node that sends and reads `Instance`."""
+"""The additional link feature of a node that sends and understands `Instance` messages."""
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
-    """The first frame on a link, from both ends; answered once, which measures the round trip.
+    """The handshake message, which both ends send as the first frame on a new link.
 
-    `sky` and `policy` name the plan both ends should share: two nodes that predict different
-    links cannot route for each other, so a mismatch leaves the link to standing traffic only.
+    Each end answers the other's first hello with a second one, which measures the round-trip time.
+
+    `sky` and `policy` identify the sender's contact plan. Two nodes that predict different links
+    cannot route for each other by plan, so on a mismatch the link is treated as a standing
+    (unplanned) link.
     """
 
     version: int
     node: Node_
     name: Name
     sky: Name
+    """Hash of the constellation that the sender's contact plan is based on, or "" for none."""
     policy: Name
+    """Code of the link policy that the sender's contact plan is based on, or "" for none."""
     standing: bool
+    """Whether the sender wants the link to stay up outside planned contacts."""
     sent_at: Nanoseconds
     answers: Nanoseconds = 0
-    """`sent_at` of the hello this one answers, or 0 for the first."""
+    """The `sent_at` of the hello that this one answers, or 0 in a first hello."""
     certificate: SignedCertificate | None = None
-    """The sender's certificate; None if it has none."""
+    """The certificate that the sender's operator has issued to it, or None if it has none."""
     features: Annotated[tuple[Name, ...], Meta(max_length=FEATURES_MAX)] = ()
-    """The optional features of the sender; unknown ones are ignored."""
+    """The optional link features that the sender supports. Unknown names are ignored."""
 
 
 class Bye(msgspec.Struct, frozen=True, array_like=True, tag="bye"):
-    """The sender closes this link and refuses another one, with the reason. Only for nodes with the
-    feature "bye".
+    """The last frame on a link that the sender refuses, which tells the other end the reason.
+
+    The sender will refuse a new link too. It is sent only to nodes that advertise the feature
+    "bye".
     """
 
     code: Code
@@ -53,22 +66,32 @@ class Bye(msgspec.Struct, frozen=True, array_like=True, tag="bye"):
 
 
 class Instance(msgspec.Struct, frozen=True, array_like=True, tag="instance"):
-    """One run of a daemon, and its mission clock. Only for nodes with the feature "instance"."""
+    """A link message that identifies one run of a daemon and describes its mission clock.
+
+    It is sent only to nodes that advertise the feature "instance".
+    """
 
     id: Name
-    """Random, and new at each start: two at once behind one node id are a copied home."""
+    """A random id that the daemon chooses each time it starts.
+
+    Two live instances with the same node id reveal that a daemon's home, with its key, was copied.
+    """
     epoch: Nanoseconds = 0
+    """The mission time at the real time `anchor`, or 0 if the mission clock follows UTC."""
     anchor: Nanoseconds = 0
-    """The real time at which mission time was `epoch`; both are 0 for UTC."""
+    """The real time at which mission time was `epoch`, or 0 if the mission clock follows UTC."""
     speed: Annotated[float, Meta(ge=0, le=10_000)] = 1.0
+    """Speed of the mission clock as a multiple of real time."""
     duplicate: bool = False
-    """The sender has just refused a second daemon with the receiver's key."""
+    """Whether the sender has just refused a link from a second daemon with the receiver's key."""
 
 
 class Heartbeat(msgspec.Struct, frozen=True, array_like=True, tag="beat"):
-    """Sent on a silent link and answered at once, which measures the round trip: `answers` is the
-    `sent_at` of the heartbeat that it answers, or 0 in a first one.
+    """A liveness probe on an idle link, or the reply to one.
+
+    A probe is answered immediately, so the exchange also measures the round-trip time.
     """
 
     sent_at: Nanoseconds
     answers: Nanoseconds = 0
+    """The `sent_at` of the probe that this heartbeat answers, or 0 if it is itself a probe."""

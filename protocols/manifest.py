@@ -1,10 +1,13 @@
-"""Manifests: a file above the size of a blob is parts, named by a small blob that lists them.
+"""Manifests, which represent files that are too large for a single blob.
+
+Such a file is split into parts, and is named by the CID of a small text blob, its manifest, that
+lists the CID and size of each part:
 
     meshd-parts/1
     bafkrei... 268435456
     bafkrei... 1048576
 
-Parts and manifests are plain blobs, which nodes of every release carry and hold.
+Parts and manifests are ordinary blobs, so nodes of every release can store and transfer them.
 """
 
 from __future__ import annotations
@@ -18,20 +21,30 @@ from protocols.errors import MeshError
 from protocols.types import Cid
 
 MANIFEST_HEAD = b"meshd-parts/1\n"
+"""The first line of every manifest, which identifies the format and its version."""
+
 MANIFEST_BYTES_MAX = 80 * FILE_PARTS_MAX
+"""Maximum size of a manifest, which allows 80 bytes for the line of each part."""
 
 
 class FilePart(NamedTuple):
+    """One part of a large file as listed in its manifest: the blob's CID and its size in bytes."""
+
     cid: Cid
     size: int
 
 
 def encode_manifest(parts: Iterable[FilePart]) -> bytes:
+    """Return the content of the manifest blob that lists these parts in order."""
     return MANIFEST_HEAD + "".join(f"{cid} {size}\n" for cid, size in parts).encode()
 
 
 def parts_in(data: bytes) -> list[FilePart]:
-    """The parts that a blob lists; none unless it is exactly a manifest."""
+    """Parse a blob as a manifest and return the parts that it lists.
+
+    The result is empty unless the blob is a manifest in exactly the form that `encode_manifest`
+    writes.
+    """
     if not data.startswith(MANIFEST_HEAD) or len(data) > MANIFEST_BYTES_MAX:
         return []
     try:

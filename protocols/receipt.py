@@ -1,4 +1,7 @@
-"""Receipts: the cost of a result, signed by the node that computed it."""
+"""Work receipts, in which the node that computed a result signs what the result cost.
+
+A batch of receipts can share one signature, over the root of a Merkle tree.
+"""
 
 from __future__ import annotations
 
@@ -18,20 +21,28 @@ from protocols.jobspec import Accelerator
 from protocols.record import Signer, Verifier
 
 DOMAIN = b"meshd/receipt/1\n"
-"""Signed in front of the receipt, so that no other signed message can pass for one."""
+"""Domain separation prefix of the signature on a single receipt.
+
+It is prepended to the signed bytes, so that no other signed message can pass for a receipt.
+"""
 
 BATCH_DOMAIN = b"meshd/receipts/1\n"
-"""The same in front of the root of a Merkle tree of receipts."""
+"""Domain separation prefix of the signature on the Merkle root of a batch of receipts."""
 
 RECEIPT_BYTES_MAX = 512
+"""Maximum encoded size of a work receipt, including its Merkle proof."""
+
 BATCH_SHARDS_MAX = 32
+"""Maximum number of receipts that share one signature, for a Merkle tree of depth five."""
+
 _HASH_BYTES = 32
+"""Size of each SHA-256 hash in a Merkle proof."""
 
 Joules = Annotated[float, Meta(ge=0, le=1e15)]
 
 
 class WorkReceipt(LastFieldOptional, frozen=True):
-    """The cost of one lease of a shard."""
+    """A record of the time, energy and network traffic that one run of a shard has used."""
 
     node: Node_
     job: Job_
@@ -40,23 +51,34 @@ class WorkReceipt(LastFieldOptional, frozen=True):
     output: Cid_
     output_bytes: Count
     input_byte_hops: Count
-    """Bytes fetched for it, each times the links on its path. Blobs already there are free."""
+    """Network cost of fetching the shard's inputs, in bytes multiplied by links crossed.
+
+    Blobs that the node already had cost nothing.
+    """
     ended_at: Nanoseconds
     wall_ns: Nanoseconds
     energy_j: Joules | None = None
-    """None on mains power."""
+    """Energy that the run used, in joules, or None for a node on mains power."""
     battery_j: Joules | None = None
-    """The part that came from the battery."""
+    """The part of `energy_j` that came from the battery, or None for a node on mains power."""
     accelerator: Accelerator | None = None
-    """What the model ran on, if its job asks for an accelerator."""
+    """The accelerator on which the model ran, or None unless the job asked for one."""
     proof: Annotated[bytes, Meta(min_length=_HASH_BYTES, max_length=5 * _HASH_BYTES)] | None = None
-    """In a bundle: the hashes beside its path to the signed root. Its leaf is all bytes before."""
+    """The Merkle proof of a batch-signed receipt, or None if the receipt was signed alone.
+
+    The proof is the concatenated sibling hashes on the path from the receipt's leaf to the signed
+    root. The leaf is the hash of all encoded bytes of the receipt that precede the proof.
+    """
 
     optional_items: ClassVar[int] = 2
 
 
 class SignedReceipt(msgspec.Struct, frozen=True, array_like=True):
-    """A receipt as bytes, and its node's Ed25519 signature over DOMAIN + those bytes."""
+    """An encoded `WorkReceipt` with the Ed25519 signature of the node that ran the shard.
+
+    The signature covers `DOMAIN` followed by the encoded bytes or, if the receipt has a Merkle
+    proof, `BATCH_DOMAIN` followed by the root.
+    """
 
     receipt: Annotated[bytes, Meta(max_length=RECEIPT_BYTES_MAX)]
     signature: Annotated[bytes, Meta(max_length=64)]
@@ -66,12 +88,17 @@ _decode = msgspec.msgpack.Decoder(WorkReceipt).decode
 
 
 def sign_receipt(receipt: WorkReceipt, signer: Signer) -> SignedReceipt:
+    """Encode a single work receipt and sign it."""
     data = msgspec.msgpack.encode(shortened(receipt))
     return SignedReceipt(data, signer(DOMAIN + data))
 
 
 def sign_batch(receipts: Sequence[WorkReceipt], signer: Signer) -> list[SignedReceipt]:
-    """One signature for all; each receipt can still be checked without the others."""
+    """Sign several receipts with one signature, over the root of their Merkle tree.
+
+    Each receipt gets its own Merkle proof, so it can be verified without the others. A batch of one
+    receipt is signed in the ordinary way.
+    """
     depth = (len(receipts) - 1).bit_length()
     if not depth:
         return [sign_receipt(receipts[0], signer)]
@@ -86,15 +113,21 @@ def sign_batch(receipts: Sequence[WorkReceipt], signer: Signer) -> list[SignedRe
 
 
 def _leaf(data: bytes) -> bytes:
+    """Return the Merkle leaf hash of an encoded receipt without its proof."""
     return sha256(b"\0" + data).digest()
 
 
 def _parent(one: bytes, other: bytes) -> bytes:
+    """Hash two Merkle nodes in sorted order, so that a proof need not say which side is which."""
     return sha256(b"\1" + min(one, other) + max(one, other)).digest()
 
 
 def read_receipt(signed: SignedReceipt) -> WorkReceipt:
-    """The receipt inside, not yet verified. Raises ProtocolError("bad-receipt")."""
+    """Decode the work receipt in a signed envelope, without verifying the signature.
+
+    Raises:
+        ProtocolError: "bad-receipt" if the bytes are not a well-formed receipt.
+    """
     try:
         return _decode(signed.receipt)
     except MALFORMED as error:
@@ -102,7 +135,13 @@ def read_receipt(signed: SignedReceipt) -> WorkReceipt:
 
 
 def is_genuine(signed: SignedReceipt, receipt: WorkReceipt, verifier: Verifier) -> bool:
-    """Whether the node in the receipt has signed exactly these bytes."""
+    """Return whether the node named in a receipt has signed it, alone or as part of a batch.
+
+    Args:
+        signed: The receipt as it was received.
+        receipt: The result of `read_receipt(signed)`.
+        verifier: The function that checks a signature.
+    """
     proof = receipt.proof
     if proof is None:
         return verifier(receipt.node, DOMAIN + signed.receipt, signed.signature)

@@ -1,4 +1,8 @@
-"""Records: signed statements of one author. The signature covers the bytes as received."""
+"""The statements that nodes publish through gossip, and their signed form, called records.
+
+A signature covers the statement's bytes exactly as they were received. Statements are never
+re-encoded, so a node can verify and forward fields that it does not understand.
+"""
 
 from __future__ import annotations
 
@@ -31,106 +35,126 @@ from protocols.tag import Tag
 from protocols.types import NodeId
 
 DOMAIN = b"meshd/record/1\n"
-"""Signed in front of the statement, so that no other signed message can pass for a record."""
+"""Domain separation prefix of the signatures on gossip statements.
+
+It is prepended to the signed bytes, so that no other signed message can pass for a statement.
+"""
 
 Signer: TypeAlias = Callable[[bytes], bytes]
+"""A function that returns the signature of a message under the signer's own private key."""
+
 Verifier: TypeAlias = Callable[[NodeId, bytes, bytes], bool]
-"""(author, message, signature) -> valid. An argument, as a simulation uses a cheap keyed hash."""
+"""A function that takes (author, message, signature) and returns whether the signature is valid.
+
+It is passed in so that a simulation can replace Ed25519 with a cheap keyed hash.
+"""
 
 
 class Power(msgspec.Struct, frozen=True, array_like=True):
-    """The reserve of a solar-powered node for more work.
+    """A solar-powered node's forecast of its battery and thermal headroom for more work.
 
-    It is a forecast at the present load, so it need not be sent again as the battery drains.
+    The forecast assumes that no further work is started. It therefore stays valid, and need not be
+    republished, while the battery drains as expected.
     """
 
     charge: Annotated[int, Meta(ge=0, le=100)]
-    """Percent of the battery above its floor at the end of the next eclipse; 15 stands for more."""
+    """Forecast charge above the battery's minimum at the end of the next eclipse, in percent.
+
+    The value is capped, so 15 means 15% or more.
+    """
     temperature_k: Annotated[int, Meta(ge=0, le=1_000)]
-    """The highest to come; 333 stands for less."""
+    """Forecast peak temperature in kelvins. The value 333 means 333 K or less."""
     begins_at: Nanoseconds = 0
-    """When a shard could begin; 0: at once."""
+    """Mission time from which the node could afford to start a shard, or 0 if it can now."""
 
 
 class Beacon(msgspec.Struct, frozen=True, array_like=True, tag="beacon"):
-    """The load of a node: its slots, its queue, and when a new shard would start."""
+    """A gossip statement of a node's current load, which coordinators use to place shards."""
 
     slots: Slots
+    """Number of shards that the node can run at the same time."""
     running: Slots
     queued: Slots
     wait_ns: Nanoseconds
+    """Expected time until a newly accepted shard would start."""
     speed: Annotated[float, Meta(ge=SPEED_MIN, le=SPEED_MAX)]
-    """Work done per second, against the submitter's estimate (1.0 = as estimated)."""
+    """The node's relative compute speed. At 1.0 a shard takes its estimated run time."""
     kinds: Annotated[tuple[Name, ...], Meta(max_length=8)]
+    """The kinds of work that the node accepts from other nodes, such as "onnx"."""
     power: Power | None = None
-    """None: power and cooling are not limited."""
+    """The node's power and thermal forecast, or None if it has no such limits."""
 
 
 class Presence(msgspec.Struct, frozen=True, array_like=True, tag="presence"):
-    """Binds a node to its name, its site in the plan ("" for none) and its addresses.
-
-    `idle` is its beacon when it has nothing to do, valid until it sends another one.
-    """
+    """The gossip statement with which a node announces its name, addresses and capabilities."""
 
     name: Name
     site: Name
+    """Name of the node's satellite or ground station in the contact plan, or "" if it has none."""
     addresses: Annotated[tuple[Text, ...], Meta(max_length=ADDRESSES_MAX)]
+    """The multiaddrs at which the node can be dialled, most preferred first."""
     idle: Beacon | None = None
+    """The node's load when it is idle, which others assume while it publishes no beacons."""
     certificate: SignedCertificate | None = None
-    """Its operator's certificate; None in an open mesh."""
+    """The certificate that the node's operator has issued to it, or None in an open mesh."""
     labels: Annotated[tuple[Name, ...], Meta(max_length=LABELS_MAX)] = ()
-    """Labels by which jobs choose nodes."""
+    """The node's labels, which a job's placement constraints can require."""
     slot_w: Annotated[float, Meta(ge=0, le=1e9)] | None = None
-    """The power of one shard at full speed; None on mains power."""
+    """Power that one shard draws at full speed, in watts, or None for a node on mains power."""
     features: Annotated[tuple[Name, ...], Meta(max_length=FEATURES_MAX)] = ()
-    """What it can do beyond release 0.1.0 (`features.py`)."""
+    """The features that the node supports beyond release 0.1.0 (see `protocols.features`)."""
 
 
 class StandingLink(msgspec.Struct, frozen=True, array_like=True):
-    """A link that no plan predicts, with its one-way delay as measured by its hello."""
+    """An entry of a `LinkState` for a link that is up although no contact plan predicts it."""
 
     peer: Tag
+    """The tag (short hash) of the id of the node at the other end."""
     delay_ns: Nanoseconds
+    """The link's one-way delay, as measured by its handshake or by later heartbeats."""
 
 
 class LinkState(msgspec.Struct, frozen=True, array_like=True, tag="links"):
-    """The links of an author that differ from the plan: up without a contact, or down during one.
-
-    Peers are given by their tags.
-    """
+    """A link-state advertisement that lists where a node's links differ from the contact plan."""
 
     standing: Annotated[tuple[StandingLink, ...], Meta(max_length=STANDING_MAX)]
+    """The node's links that are up without a planned contact."""
     down: Annotated[tuple[Tag, ...], Meta(max_length=STANDING_MAX)]
+    """The tags (short hashes) of the peers whose links are down during a planned contact."""
 
 
 class Suspicion(msgspec.Struct, frozen=True, array_like=True):
-    """A neighbour that is silent during a contact, by its tag, and its epoch: the instant at which
-    its latest presence was issued.
-    """
+    """A node's suspicion that a neighbour has failed, because it is silent during a contact."""
 
     peer: Tag
+    """The tag (short hash) of the suspected node's id."""
     epoch: Nanoseconds
+    """The `issued_at` of the suspect's latest presence, which acts as SWIM's incarnation number."""
 
 
 class SuspicionReport(msgspec.Struct, frozen=True, array_like=True, tag="doubts"):
-    """The neighbours that an author suspects. A suspect that is alive publishes its presence again,
-    which begins a new epoch without suspicions.
+    """The gossip statement that lists all neighbours that its author suspects of having failed.
+
+    As in SWIM, a suspect that is alive refutes this by republishing its presence. That starts a new
+    epoch, to which earlier suspicions do not apply.
     """
 
     peers: Annotated[tuple[Suspicion, ...], Meta(max_length=SUSPICIONS_MAX)]
 
 
 class Orbit(msgspec.Struct, frozen=True, array_like=True, tag="orbit"):
-    """New elements of one satellite (mean elements of SGP4), used by all nodes from `at` on.
+    """A gossip statement with new orbital elements (SGP4 mean elements) for one satellite.
 
-    Angles are degrees. `line1` and `line2` are the TLE from which they were read, if any, so that
-    SGP4 gets the same digits. The receiver checks that the elements describe an orbit.
+    Angles are in degrees. The receiver must check that the elements describe a possible orbit.
     """
 
     at: Nanoseconds
+    """Mission time from which all nodes compute their contact plans with these elements."""
     name: Name
     norad_id: Count
+    """The satellite's NORAD catalogue number, or 0 if it has none."""
     epoch: Nanoseconds
+    """The time to which the orbital elements refer."""
     inclination_deg: float
     raan_deg: float
     eccentricity: float
@@ -141,17 +165,25 @@ class Orbit(msgspec.Struct, frozen=True, array_like=True, tag="orbit"):
     ndot: float = 0.0
     nddot: float = 0.0
     line1: Annotated[str, Meta(max_length=TLE_LINE_MAX)] = ""
+    """First line of the TLE from which the elements were read, or "" if there was none.
+
+    The original text is included so that SGP4 gets exactly the same digits on every node.
+    """
     line2: Annotated[str, Meta(max_length=TLE_LINE_MAX)] = ""
+    """Second line of the TLE from which the elements were read, or "" if there was none."""
     certificate: SignedCertificate | None = None
-    """The certificate of the author; None if the author is an operator."""
+    """The certificate of the node that published the elements, or None if an operator did."""
 
     @property
     def satellite(self) -> str:
-        """The NORAD number of the satellite, or its name if it has none."""
+        """The satellite's identifier: its NORAD catalogue number, or its name if it has
+        no number.
+        """
         return str(self.norad_id or self.name)
 
 
 Body: TypeAlias = Presence | Beacon | LinkState | SuspicionReport | Revocations | Orbit
+"""The content of any gossip statement that this release understands."""
 
 KINDS: dict[type, str] = {
     Presence: "presence",
@@ -161,16 +193,24 @@ KINDS: dict[type, str] = {
     Revocations: "revocations",
     Orbit: "orbit",
 }
+"""The name of each kind of statement, which is also its wire tag, by the type of its body."""
 
 
 class UnknownBody(msgspec.Struct, frozen=True, array_like=True):
-    """The body of a later release's statement, of which only the tag is read."""
+    """The body of a statement of any kind, of which only the wire tag is decoded.
+
+    It stands in for the kinds of statement that a later release has added.
+    """
 
     kind: Name
 
 
 def kind_of(body: Body | UnknownBody) -> str:
-    """Each author has one current statement of a kind. Elements have a kind for each satellite."""
+    """Return the kind of a statement, which together with the author is its key in gossip.
+
+    A newer statement replaces an older one with the same author and kind. An `Orbit` has a separate
+    kind for each satellite, so that one author can publish elements for many.
+    """
     if isinstance(body, UnknownBody):
         return body.kind
     kind = KINDS[type(body)]
@@ -178,23 +218,28 @@ def kind_of(body: Body | UnknownBody) -> str:
 
 
 class Statement(msgspec.Struct, frozen=True, array_like=True):
-    """The signed content. `sequence` rises with every statement of the same author and kind."""
+    """A fact that a node or operator publishes through gossip, before it is signed."""
 
     author: Node_
     sequence: Count
+    """A number that increases with each of the author's statements. The highest of a kind wins."""
     issued_at: Nanoseconds
     ttl_ns: Nanoseconds
+    """Time to live: the statement expires this long after `issued_at`."""
     body: Body
 
 
 class CarriedStatement(Statement, frozen=True):
-    """A statement of an unknown kind: verified, kept and passed on, and never acted on."""
+    """A statement of an unknown kind, which a node verifies, stores and forwards but never uses."""
 
     body: UnknownBody  # type: ignore[assignment]
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True):
-    """A statement as bytes, and its author's Ed25519 signature over DOMAIN + those bytes."""
+    """An encoded `Statement` with its author's Ed25519 signature.
+
+    The signature covers `DOMAIN` followed by the encoded bytes.
+    """
 
     statement: Annotated[bytes, Meta(max_length=RECORD_BYTES_MAX)]
     signature: Annotated[bytes, Meta(max_length=64)]
@@ -205,7 +250,11 @@ _decode_head = msgspec.msgpack.Decoder(CarriedStatement).decode
 
 
 def sign(statement: Statement, signer: Signer) -> Record:
-    """Sign a statement. A presence without features has the bytes that it had in 0.1.0."""
+    """Encode a statement and sign it.
+
+    An empty `features` field is omitted from a presence, so that it has the same bytes as in
+    release 0.1.0.
+    """
     if isinstance(statement.body, Presence) and not statement.body.features:
         shorter = (KINDS[Presence], *msgspec.structs.astuple(statement.body)[:-1])
         statement = msgspec.structs.replace(statement, body=shorter)
@@ -214,7 +263,14 @@ def sign(statement: Statement, signer: Signer) -> Record:
 
 
 def read(record: Record) -> Statement:
-    """The statement inside, not yet verified. Raises ProtocolError("bad-record")."""
+    """Decode the statement in a record, without verifying the signature.
+
+    A statement of an unknown kind is returned as a `CarriedStatement`.
+
+    Raises:
+        ProtocolError: "bad-record" if the statement is malformed. It is a `BrokenProtocol` if even
+            the header cannot be decoded.
+    """
     try:
         return _decode(record.statement)
     except MALFORMED as error:
@@ -225,7 +281,11 @@ def read(record: Record) -> Statement:
 
 
 def read_head(record: Record) -> CarriedStatement:
-    """The part of a statement that no release changes. Raises BrokenProtocol("bad-record")."""
+    """Decode only the header and kind of a statement, whose format is the same in all releases.
+
+    Raises:
+        BrokenProtocol: "bad-record" if the header is malformed.
+    """
     try:
         return _decode_head(record.statement)
     except MALFORMED as error:
@@ -233,6 +293,10 @@ def read_head(record: Record) -> CarriedStatement:
 
 
 def verify(record: Record, statement: Statement, verifier: Verifier) -> None:
-    """Raises BrokenProtocol("bad-signature") unless the author has signed exactly these bytes."""
+    """Check that a record's bytes were signed by the author of its decoded `statement`.
+
+    Raises:
+        BrokenProtocol: "bad-signature" if the signature is not valid.
+    """
     if not verifier(statement.author, DOMAIN + record.statement, record.signature):
         raise BrokenProtocol("bad-signature", f"a record of {statement.author} is not signed by it")

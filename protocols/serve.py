@@ -1,4 +1,9 @@
-"""Served models: messages between keeper, replicas and clients, in a stream of service "serve"."""
+"""The model serving messages between a model's controller, its replicas and its clients.
+
+The controller tells nodes to load replicas and tells clients where they are. Clients then send
+requests directly to the replicas: frames (sets of input tensors) to an ONNX model, and generation
+steps to a language model. All messages travel length-prefixed in a stream of the service "serve".
+"""
 
 from __future__ import annotations
 
@@ -13,140 +18,193 @@ from protocols.features import MODEL_NAME_MAX
 from protocols.stream import Number
 
 TENSORS_BYTES_MAX = 16 << 20
-"""A frame, an answer, or the hidden states of one step."""
+"""Maximum size of the tensor data in one message, such as a frame's inputs or outputs."""
 
 MESSAGE_BYTES_MAX = TENSORS_BYTES_MAX + (1 << 20)
+"""Maximum encoded size of a model serving message: its tensors plus 1 MiB for other fields."""
+
 MODEL_STAGES_MAX = 16
+"""Maximum number of pipeline stages into which a language model may be split."""
+
 ASSIGNMENTS_MAX = 256
+"""Maximum number of replica assignments, and of ready replicas, in one `Directory`."""
+
 CONTEXT_MAX = 131_072
+"""Maximum context length of a served language model, in tokens."""
+
 BIASES_MAX = 4_096
+"""Maximum number of logit biases in the sampling parameters of one step."""
 
 HEARTBEAT = b"?"
+"""The datagram with which a client checks that a replica's node is still alive."""
+
 HEARTBEAT_REPLY = b"!"
-"""Datagrams of the stream: signs of life."""
+"""The datagram with which a node answers a model serving heartbeat."""
 
 ModelName: TypeAlias = Annotated[str, Meta(min_length=1, max_length=MODEL_NAME_MAX)]
 StageIndex: TypeAlias = Annotated[int, Meta(ge=0, lt=MODEL_STAGES_MAX)]
 Position: TypeAlias = Annotated[int, Meta(ge=0, le=CONTEXT_MAX)]
+"""A token's index in a sequence, or a number of tokens, within the maximum context length."""
+
 TokenId: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 24)]
 Tensors: TypeAlias = Annotated[bytes, Meta(max_length=TENSORS_BYTES_MAX)]
 Amount: TypeAlias = Annotated[float, Meta(ge=0, le=1e9)]
 
 
 class ModelPart(msgspec.Struct, frozen=True, array_like=True):
-    """An ONNX model: a whole one, or one stage of a decoder."""
+    """The blobs of one ONNX graph, which is a whole model or one stage of a language model."""
 
     model: Cid_
     weights: Cid_ | None = None
+    """The CID of the graph's external weights file, or None if it has none."""
 
 
 class ModelSpec(msgspec.Struct, frozen=True, array_like=True):
-    """A model as it is served. `id` is new each time that a name is served."""
+    """The description of a served model, with everything that a node needs to load a replica."""
 
     id: Number
+    """The id by which other messages refer to the model. It is new each time a name is served."""
     name: ModelName
     kind: Literal["onnx", "chat"]
     parts: Annotated[tuple[ModelPart, ...], Meta(min_length=1, max_length=MODEL_STAGES_MAX)]
+    """The model's pipeline stages in order; a single entry if the model is not split."""
     memory_bytes: Count
+    """Memory limit of each replica."""
     quota: Amount = 0.0
-    """Frames or answers a second for each client; 0: no limit."""
+    """Rate limit for each client, in frames or chat responses per second; 0 for no limit."""
     vocabulary: Cid_ | None = None
-    """Of a chat model: its tokenizer and template."""
+    """The CID of a chat model's tokenizer and chat template, or None for other models."""
     context: Position = 0
+    """Context length of a chat model: the number of tokens that its KV cache can hold."""
 
 
-# --- keeper and replicas --------------------------------------------------------------------------
+# --- controller and replicas ----------------------------------------------------------------------
 
 
 class Load(msgspec.Struct, frozen=True, array_like=True, tag="load"):
-    """Keep this part loaded. It is repeated, and answered by a `ReplicaState`."""
+    """The controller's request that a node load one stage of a model and keep it loaded.
+
+    The controller repeats the request to renew the replica's lease. The node answers each one with
+    a `ReplicaState`.
+    """
 
     spec: ModelSpec
     stage: StageIndex
 
 
 class Unload(msgspec.Struct, frozen=True, array_like=True, tag="unload"):
+    """The controller's request that a node stop its replica of one stage of a model."""
+
     model: Number
     stage: StageIndex
 
 
 class ReplicaState(msgspec.Struct, frozen=True, array_like=True, tag="replica"):
+    """A node's report to the controller on the state and utilisation of one replica."""
+
     model: Number
     stage: StageIndex
     state: Literal["loading", "ready", "failed"]
     busy: Annotated[float, Meta(ge=0, le=1)] = 0.0
-    """The share of the time since the last one in which it computed."""
+    """Fraction of the time since the previous report that the replica spent computing."""
     batches: bool | None = None
-    """Whether frames that wait together run as one batch; None until that was measured."""
+    """Whether the replica runs queued frames as one batch, or None until it has measured that."""
     code: Code = ""
+    """The error code if the replica has failed, otherwise ""."""
     message: Text = ""
 
 
-# --- keeper and clients ---------------------------------------------------------------------------
+# --- controller and clients -----------------------------------------------------------------------
 
 
 class Usage(msgspec.Struct, frozen=True, array_like=True):
-    """What a client has had of a model."""
+    """Statistics on a client's use of a served model, sent to the controller for status reports."""
 
     answers: Count = 0
+    """Number of responses that the client has received."""
     node: Node_ | None = None
+    """The node that sent the client's latest response, or None before the first response."""
     handovers: Count = 0
+    """Number of times that the client has switched from one replica to another."""
     gap_ns: Nanoseconds = 0
-    """The longest, in real time."""
+    """The longest extra delay that a handover has caused the client, in real time."""
 
 
 class Locate(msgspec.Struct, frozen=True, array_like=True, tag="locate"):
-    """Repeated while a client uses a model. Answered by a `Directory`, and by each later one."""
+    """A client's subscription to a model's directory, repeated for as long as it uses the model.
+
+    The controller replies with the current `Directory`, and sends a new one whenever it changes.
+    """
 
     name: ModelName
     usage: Usage
 
 
 class ReplicaAssignment(msgspec.Struct, frozen=True, array_like=True):
-    """The node that serves a stage for a place, and the one that takes over: at `switch_at`, or
-    when the first fails.
+    """The assignment of one stage of a model, for one place, to a serving node and its
+    successor.
     """
 
     place: Name
     stage: StageIndex
     holder: Node_ | None = None
+    """The node that serves the stage now, or None if there is none."""
     successor: Node_ | None = None
+    """The node that takes over at `switch_at` or when the holder fails, or None."""
     switch_at: Nanoseconds | None = None
+    """Mission time of the planned handover to the successor, or None if none is planned."""
 
 
 class Directory(msgspec.Struct, frozen=True, array_like=True, tag="directory"):
-    """Names ready replicas alone. Without `spec` the model is not served."""
+    """The controller's list of the replicas of a model that are ready to serve a client."""
 
     name: ModelName
     spec: ModelSpec | None
+    """The model's description, or None if the model is not being served."""
     assignments: Annotated[tuple[ReplicaAssignment, ...], Meta(max_length=ASSIGNMENTS_MAX)] = ()
     ready: Annotated[tuple[tuple[Node_, StageIndex], ...], Meta(max_length=ASSIGNMENTS_MAX)] = ()
+    """The (node, stage) pair of every ready replica, including those without an assignment."""
     message: Text = ""
+    """A human-readable reason why the model cannot serve requests, or "" if it can."""
 
 
 # --- frames ---------------------------------------------------------------------------------------
 
 
 class Infer(msgspec.Struct, frozen=True, array_like=True, tag="infer"):
+    """A client's request that a replica run a model on one frame (one set of input tensors).
+
+    The replica answers with `Inferred` or `Rejected`.
+    """
+
     model: Number
     session: Number
+    """An id that the client chooses for its sequence of frames."""
     number: Number
+    """Sequence number of the frame within its session."""
     inputs: Tensors
 
 
 class Inferred(msgspec.Struct, frozen=True, array_like=True, tag="inferred"):
+    """A replica's response to `Infer`, with the output tensors for frame `number` of a session."""
+
     session: Number
     number: Number
     outputs: Tensors
     wait_ns: Nanoseconds
+    """Time that the frame spent in the replica's queue."""
     compute_ns: Nanoseconds
+    """Time that the replica spent computing the outputs."""
 
 
 class Rejected(msgspec.Struct, frozen=True, array_like=True, tag="rejected"):
-    """Of a frame, or of a step: then `number` is its attempt."""
+    """A replica's error response to a client, for a frame or a generation step that it
+    did not run.
+    """
 
     session: Number
     number: Number
+    """The sequence number of the rejected frame, or the `attempt` of the rejected step."""
     code: Code
     message: Text
 
@@ -155,59 +213,85 @@ class Rejected(msgspec.Struct, frozen=True, array_like=True, tag="rejected"):
 
 
 class Sampling(msgspec.Struct, frozen=True, array_like=True):
-    """How the last stage draws. With the position it gives the same token on any node."""
+    """The parameters with which the last stage of a language model samples the next token.
+
+    The random number depends only on the seed and the token's position, so the same logits yield
+    the same token on any node.
+    """
 
     seed: Number
     temperature: Annotated[float, Meta(ge=0, le=2)]
+    """Softmax temperature. A value of 0 always selects the most likely token."""
     top_p: Annotated[float, Meta(ge=0, le=1)] = 1.0
+    """Probability mass of the most likely tokens to sample from (nucleus sampling)."""
     biases: Annotated[
         tuple[tuple[TokenId, Annotated[float, Meta(ge=-1e9, le=1e9)]], ...],
         Meta(max_length=BIASES_MAX),
     ] = ()
+    """Pairs of a token id and a bias that is added to its logit before sampling."""
 
 
 class Step(msgspec.Struct, frozen=True, array_like=True, tag="step"):
-    """Tokens from `position` on, for one stage: their ids for the first, else hidden states."""
+    """A request that one stage of a language model process consecutive tokens of a response.
+
+    The client sends the step to the first stage. Each stage forwards it to the next with its own
+    output as `data`, and the last stage sends the `SampledToken` to `client`.
+    """
 
     model: Number
     session: Number
+    """An id that the client chooses for the response, which identifies its KV cache."""
     attempt: Number
+    """A counter that the client increments on each retry, so that it can ignore stale errors."""
     client: Node_
     route: Annotated[
         tuple[tuple[Node_, Node_ | None], ...], Meta(min_length=1, max_length=MODEL_STAGES_MAX)
     ]
-    """The node of each stage, and its spare."""
+    """The nodes that run the model: a pair (serving node, standby or None) for each stage."""
     stage: StageIndex
     position: Position
+    """Index of the step's first token in the sequence."""
     tokens: Position
+    """Number of tokens in the step."""
     data: Tensors
+    """The stage's input: int64 token ids for the first stage, else float32 hidden states."""
     sampling: Sampling | None = None
-    """None: no token is drawn."""
+    """How to sample the next token, or None if the step only fills the KV cache."""
     silent: Annotated[tuple[Node_, ...], Meta(max_length=MODEL_STAGES_MAX)] = ()
-    """Nodes to send around."""
+    """Unresponsive nodes that the stages should route their packets around."""
     compute_ns: Nanoseconds = 0
+    """Total time that the earlier stages have spent computing this step."""
     is_copied: bool = True
-    """Every stage so far has sent its spare the whole cache."""
+    """Whether every earlier stage has sent its whole KV cache to its standby, if it has one."""
 
 
 class SampledToken(msgspec.Struct, frozen=True, array_like=True, tag="drawn"):
+    """The token that the last stage of a language model has sampled, sent to the client."""
+
     session: Number
     position: Position
+    """Index of the new token in the sequence, by which the client discards duplicates."""
     token: TokenId
     compute_ns: Nanoseconds
+    """Total time that all stages spent computing the step."""
     is_copied: bool
+    """Whether every stage has sent its whole KV cache to its standby, if it has one."""
 
 
 class CacheMiss(msgspec.Struct, frozen=True, array_like=True, tag="miss"):
-    """A step begins behind the `held` tokens that its stage has."""
+    """A stage's report that its KV cache lacks tokens that precede a step.
+
+    The client responds by replaying the tokens from position `held` on.
+    """
 
     session: Number
     attempt: Number
     held: Position
+    """Number of tokens, from the start of the sequence, that the stage has in its KV cache."""
 
 
 class CacheRows(msgspec.Struct, frozen=True, array_like=True, tag="rows"):
-    """Keys and values of tokens from `position` on, for a spare."""
+    """KV cache entries for the tokens from `position` on, which a stage copies to its standby."""
 
     model: Number
     session: Number
@@ -217,6 +301,8 @@ class CacheRows(msgspec.Struct, frozen=True, array_like=True, tag="rows"):
 
 
 class DropCache(msgspec.Struct, frozen=True, array_like=True, tag="drop"):
+    """A client's notice that a response has ended, so that replicas can free its KV cache."""
+
     model: Number
     session: Number
 
@@ -236,5 +322,7 @@ ServeMessage: TypeAlias = (
     | CacheRows
     | DropCache
 )
+"""Any message in a model serving stream."""
 
 SERVE: Codec[ServeMessage] = Codec(ServeMessage)
+"""The codec for the messages in a model serving stream."""

@@ -1,9 +1,10 @@
-"""Sketches: the distance of two outputs, without moving either.
+"""Sketches, which let a coordinator compare two model outputs without transferring either.
 
-Two processors may add in a different order, so their outputs differ in the last digits. The sketch
-of an output has, for each array of floating-point numbers, a few sums of all numbers with random
-signs. The difference of two such sums is about as large as the distance of the arrays (Alon, Matias
-and Szegedy, 1996). Everything else must be equal.
+Different processors may add floating-point numbers in a different order, so correct outputs can
+differ in their last digits. For each floating-point array, a sketch holds a few sums of all
+elements with pseudo-random signs (an AMS sketch: Alon, Matias and Szegedy, 1996). The difference
+between corresponding sums estimates the Euclidean distance between two arrays. All other content of
+the outputs is hashed and must match exactly.
 """
 
 from __future__ import annotations
@@ -15,27 +16,46 @@ import msgspec
 from msgspec import Meta
 
 SUMS = 16
-"""The distance is the mean of this many squares: exact to about a fifth."""
+"""Number of signed sums in the sketch of one array.
+
+The squared distance is estimated as the mean of this many squared differences, which gives the
+distance to within about 20%.
+"""
 
 SKETCHED_ARRAYS_MAX = 32
+"""Maximum number of floating-point arrays in a sketch. An output with more gets no sketch."""
 
 Number = Annotated[float, Meta(ge=-1e300, le=1e300)]
 
 
 class ArraySketch(msgspec.Struct, frozen=True, array_like=True):
+    """A random projection of one floating-point array, for estimating its distance to another."""
+
     norm: Annotated[float, Meta(ge=0, le=1e300)]
-    """The root of the sum of squares."""
+    """The Euclidean (L2) norm of the array."""
     sums: Annotated[tuple[Number, ...], Meta(min_length=SUMS, max_length=SUMS)]
+    """Sums of all the array's elements, each with a different fixed pattern of random signs."""
 
 
 class Sketch(msgspec.Struct, frozen=True, array_like=True):
+    """A small summary of a model's output, for comparing it with others within a tolerance."""
+
     exact: Annotated[bytes, Meta(min_length=16, max_length=16)]
-    """BLAKE2b over all that must be equal: names, types, shapes, and all but finite floats."""
+    """BLAKE2b hash of everything that must match exactly.
+
+    It covers the names, types and shapes of all arrays, and every value that is not a finite
+    floating-point number.
+    """
     arrays: Annotated[tuple[ArraySketch, ...], Meta(max_length=SKETCHED_ARRAYS_MAX)]
+    """One sketch for each floating-point array of the output, in order."""
 
 
 def alike(one: Sketch, other: Sketch, tolerance: float) -> bool:
-    """Whether the distance of each pair of arrays is within this share of the longer one."""
+    """Return whether two sketched outputs are equal within a relative tolerance.
+
+    Their exact hashes must match, and the estimated distance between each pair of arrays must not
+    exceed `tolerance` times the larger of their norms.
+    """
     if one.exact != other.exact or len(one.arrays) != len(other.arrays):
         return False
     return all(map(lambda a, b: _near(a, b, tolerance), one.arrays, other.arrays))

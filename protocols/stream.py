@@ -1,4 +1,7 @@
-"""Streams between programs on two nodes: ordered bytes, and datagrams beside (port "stream")."""
+"""The messages of TCP-like byte streams between two daemons (port "stream").
+
+A stream carries reliable, ordered bytes in both directions, and unreliable datagrams alongside.
+"""
 
 from __future__ import annotations
 
@@ -11,16 +14,26 @@ from protocols import Codec
 from protocols.bounds import Code, Text
 
 SEGMENT_BYTES_MAX = 131_072
+"""Maximum number of data bytes in one stream segment (the maximum segment size)."""
+
 DATAGRAM_BYTES_MAX = 65_535
+"""Maximum number of data bytes in one datagram of a stream."""
 
 WINDOW_BYTES = 4 << 20
-"""What a receiver takes beyond the bytes that were read: 160 Mb/s at a round trip of 200 ms."""
+"""A stream's receive window: how far a sender may run ahead of what the receiver has read.
+
+It allows about 160 Mb/s at a round-trip time of 200 ms.
+"""
 
 Number: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 62)]
+"""A non-negative 62-bit integer, used for stream offsets, ids and counters."""
 
 
 class Target(msgspec.Struct, frozen=True, array_like=True):
-    """What a stream is opened for: a socket of the receiver, or its models."""
+    """The service that a new stream connects to on the receiving node.
+
+    "tcp" and "udp" open a tunnel to `host` and `port`. "serve" connects to model serving.
+    """
 
     service: Literal["tcp", "udp", "serve"]
     host: Annotated[str, Meta(max_length=255)] = ""
@@ -28,28 +41,33 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Segment(msgspec.Struct, frozen=True, array_like=True, tag="segment"):
-    """Bytes of one direction, and the state of the other. `fin` counts as one byte."""
+    """A piece of a stream's data, with an acknowledgement and window for the opposite direction."""
 
     stream: Number
     offset: Number
+    """Position of the first byte of `data` in the sender's direction of the stream."""
     data: Annotated[bytes, Meta(max_length=SEGMENT_BYTES_MAX)]
     fin: bool
+    """Whether the sender has no more data to send. As in TCP, a FIN counts as one byte."""
     ack: Number
+    """Cumulative acknowledgement: the number of bytes that the sender has received in order."""
     limit: Number
+    """Flow control limit: the stream offset up to which the other end may send."""
     target: Target | None = None
-    """Of the opener, until it has heard from the other end."""
+    """The service to connect to, which the opener includes until the peer replies; else None."""
 
 
 class Datagram(msgspec.Struct, frozen=True, array_like=True, tag="datagram"):
-    """Sent once, and delivered as it comes."""
+    """An unreliable message within a stream, which is neither retransmitted nor put in order."""
 
     stream: Number
     data: Annotated[bytes, Meta(max_length=DATAGRAM_BYTES_MAX)]
     target: Target | None = None
+    """The service to connect to, which the opener includes until the peer replies; else None."""
 
 
 class Reset(msgspec.Struct, frozen=True, array_like=True, tag="reset"):
-    """Ends a stream in both directions, or refuses it."""
+    """A message that aborts a stream in both directions, or refuses to open it."""
 
     stream: Number
     code: Code
@@ -57,5 +75,7 @@ class Reset(msgspec.Struct, frozen=True, array_like=True, tag="reset"):
 
 
 StreamMessage: TypeAlias = Segment | Datagram | Reset
+"""Any message on packet port "stream"."""
 
 STREAM: Codec[StreamMessage] = Codec(StreamMessage)
+"""The codec for payloads on packet port "stream"."""

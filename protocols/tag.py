@@ -1,6 +1,8 @@
-"""Tags: 63 bits of a SHA-256 in place of the long id of a node or a statement.
+"""The 63-bit hashes that gossip uses in place of long node ids and whole statements.
 
-To find a key with a given tag takes about 2^63 tries.
+A tag identifies a node, or a node's statements of one kind. A mark identifies the content of one
+statement. Both are truncated SHA-256 hashes, so finding a key with a given tag takes about 2^63
+attempts.
 """
 
 from __future__ import annotations
@@ -14,26 +16,32 @@ from msgspec import Meta
 from protocols.types import NodeId
 
 TAG_BITS = 63
+"""Number of bits in a gossip tag or mark, so that it fits in a signed 64-bit integer."""
+
 TAG_MAX = (1 << TAG_BITS) - 1
+"""The largest possible gossip tag or mark, which also serves as a 63-bit mask."""
 
 Tag: TypeAlias = Annotated[int, Meta(ge=0, le=TAG_MAX)]
+"""A 63-bit hash used in gossip: a tag, a mark, or a sum of marks."""
 
 _REMEMBERED_MAX = 1 << 17
-"""Cached hashes: the nodes of one process need the same ones."""
+"""Size of the LRU cache of tags, which all nodes in one process share."""
 
 
 @lru_cache(_REMEMBERED_MAX)
 def tag_of(author: NodeId, kind: str = "") -> int:
-    """The tag of an author's statements of a kind, or of a node: hashed with a zero byte
-    between.
+    """Return the tag of an author's statements of one kind, or of the node itself if `kind` is "".
+
+    The tag is the first 63 bits of the SHA-256 hash of the author, a zero byte and the kind.
     """
     return _first_bits(f"{author}\0{kind}".encode())
 
 
 def mark_of(statement: bytes) -> int:
-    """The mark of a statement, from its bytes: it differs for any two statements."""
+    """Return the mark of an encoded statement: a 63-bit hash that identifies its content."""
     return _first_bits(statement)
 
 
 def _first_bits(data: bytes) -> int:
+    """Return the first 63 bits of the SHA-256 hash of `data` as an integer."""
     return int.from_bytes(hashlib.sha256(data).digest()[:8], "big") >> 1

@@ -1,11 +1,13 @@
-"""The demonstrations of `meshd demo`: many whole daemons in one process, under a real sky.
+"""The scenarios of `meshd demo`, which run many real daemons in one process on real orbits.
 
-`constellation` runs 66 satellites and six cities. It shows that the links of the plan come up, that
-a packet from London to Sydney takes the predicted time, and that a job whose satellite is killed
-still delivers every result.
+`constellation` runs 66 satellites and six cities. It shows that the planned links come up, that a
+packet from London to Sydney takes the predicted time, and that a job still delivers every result
+when one of its satellites is killed.
 
-`region` (`meshd demo --region London`) runs a service over a city while the sky moves 60 times as
-fast. It shows that each satellite hands the service's state to the next one.
+`region` (`meshd demo --region London`) runs a service over a city with the clock at 60 times real
+time. It shows that each satellite hands the service's state over to the next one.
 
-`fleet` starts and kills the daemons; tests and the simulator use it too.
+`served_models` demonstrates model serving across handovers and a satellite failure.
+
+`fleet` starts and kills the daemons. Tests and the simulator use it too.
 """

@@ -1,4 +1,7 @@
-"""72 daemons on loopback: their links, a route, and a job during which a satellite is killed."""
+"""The main demo, which runs 72 daemons on the loopback interface.
+
+It waits for their links, measures a route, and runs a job during which a satellite is killed.
+"""
 
 from __future__ import annotations
 
@@ -26,48 +29,64 @@ if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
 CITIES = ("London", "Sydney", "New York", "Tokyo", "Sao Paulo", "Johannesburg")
+"""The cities in which the demo's ground stations are located."""
+
 EPOCH = "2026-01-01T00:58:00Z"
-"""Every run has the same sky: half a minute in which several links change."""
+"""The mission time at which every demo starts, so that all runs see the same constellation.
+
+It is chosen so that several links change within the next half minute.
+"""
 
 PINGS = 5
+"""Number of round trips that the demo measures between London and Sydney."""
 
 Tell = Callable[[str], None]
+"""A callback that shows one line of progress to the user."""
 
 
 class DemoFacts(msgspec.Struct, frozen=True):
-    """The results of one run."""
+    """The measurements from one run of the main demo."""
 
     daemons: int
     daemons_alive: int
-    """At the end, without the one that was killed."""
+    """Number of daemons still running at the end, which excludes the one that was killed."""
     epoch: str
     links: LinkFacts
     route: RouteFacts
     job: JobFacts
     seconds: float
+    """Real duration of the whole run, including the start of the daemons."""
 
 
 @dataclass(slots=True)
 class Demo:
-    """One run. `tell` gets lines of progress.
-
-    `share` makes the environment of the daemons; a simulator gives them its own.
-    """
+    """One run of the main demo, with its settings."""
 
     tell: Tell
+    """Callback that receives each line of progress."""
     keep: bool = False
+    """Whether the daemons keep running after the demo, and their homes are left on disk."""
     slots: int = 1
+    """Number of shards that each satellite can run at the same time."""
     folder: Path = field(default_factory=lambda: Path(tempfile.mkdtemp(prefix="meshd-")))
+    """The directory in which the daemons' homes are created."""
     record: Path | None = None
-    """The folder for a recording of each daemon, SITE.rec."""
+    """The directory in which each daemon's events are recorded as SITE.rec, or None for none."""
     share: Callable[[Config], DaemonEnvironment] = DaemonEnvironment.for_config
+    """Factory for the environment that the daemons share. A simulator substitutes its own."""
     on_page: Callable[[DashboardAnswer], None] | None = None
-    """Gets London's dashboard, once round trips are measured: a browser would disturb them."""
+    """Callback that receives the address of London's dashboard, or None to open no dashboard.
+
+    It is called after the round trips have been measured, because a browser would disturb them.
+    """
 
     async def run(self, *, task_status: TaskStatus[DemoFacts] = trio.TASK_STATUS_IGNORED) -> None:
-        """Run it all, and report the facts through `task_status`; with `keep` the mesh stays up.
+        """Run the demo, and pass its `DemoFacts` to `task_status.started`.
 
-        Raises MeshError when a part fails.
+        If `keep` is set, the daemons then keep running until the task is cancelled.
+
+        Raises:
+            MeshError: If a step of the demo fails.
         """
         started = trio.current_time()
         digits = load_digits(DIGITS)
@@ -93,6 +112,7 @@ class Demo:
             nursery.cancel_scope.cancel()
 
     async def _show(self, fleet: DaemonFleet, digits: DigitsJob, started: float) -> DemoFacts:
+        """Run the demo's three steps (links, route and job) on a fleet that has been started."""
         probe = FleetProbe(fleet)
         links = await probe.wait_linked(self.tell)
         self.tell(f"{links.up} lasers and ground links up, of {links.planned} planned now")
@@ -134,7 +154,15 @@ async def start_daemons(
     record: Path | None = None,
     choose: Callable[[ContactPlan], Collection[str]] = lambda plan: plan.names,
 ) -> None:
-    """Start a daemon for each satellite and city that `choose` returns, and introduce them all."""
+    """Start a daemon for each chosen site, and give every daemon the presences of all others.
+
+    Args:
+        fleet: The fleet to which the daemons are added, named after their sites.
+        config: The configuration that all daemons share, which names the constellation and cities.
+        tell: Callback for lines of progress.
+        record: A directory in which to record each daemon's events, or None.
+        choose: Selects the names of the sites to start from the contact plan. All sites by default.
+    """
     source = plan_source_of(config)
     shared = fleet.shared
     assert source is not None
@@ -158,7 +186,13 @@ async def start_daemons(
 
 
 async def run_demo(demo: Demo, done: Callable[[DemoFacts], None]) -> None:
-    """Run until the facts are known, or, with `keep`, until cancelled. Raises MeshError."""
+    """Run a demo, and call `done` with its measurements.
+
+    If `demo.keep` is set, this then continues until it is cancelled.
+
+    Raises:
+        MeshError: If a step of the demo fails.
+    """
     try:
         async with trio.open_nursery() as nursery:
             done(await nursery.start(demo.run))

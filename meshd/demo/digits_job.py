@@ -1,4 +1,4 @@
-"""The digits example as a job of the demo: its inputs, and the check of its results."""
+"""Prepares the handwritten digits example as the demo's job, and checks the job's results."""
 
 from __future__ import annotations
 
@@ -16,7 +16,9 @@ Array = npt.NDArray[Any]
 
 @dataclass(frozen=True, slots=True)
 class DigitsJob:
-    """A classifier and 1,797 images of handwritten digits, 8 by 8 pixels each."""
+    """The data of the demo's job: an ONNX classifier and 1,797 handwritten digits of 8 x
+    8 pixels.
+    """
 
     model: bytes
     images: Array
@@ -27,15 +29,17 @@ class DigitsJob:
     estimate_s: float
 
     def inputs(self) -> list[bytes]:
-        """The images as an .npy file for each shard."""
+        """Split the images evenly among the shards, and return each shard's input as an
+        .npy file.
+        """
         return [_npy(part) for part in np.array_split(self.images, self.shards)]
 
     def accuracy(self, predicted: Array) -> float:
-        """The share of held-out images whose label is predicted correctly."""
+        """Return the fraction of held-out images that are correct in the labels for all images."""
         return float((predicted[self.held_out] == self.labels[self.held_out]).mean())
 
     def local(self) -> Array:
-        """The labels that the model gives in this process, for all images at once."""
+        """Classify all images in this process, as a reference for the distributed job's results."""
         # Importing onnxruntime takes 0.3 s and 40 MB, so only this method does it.
         from meshd.workers.child.onnx_runtime import onnxruntime
 
@@ -45,7 +49,7 @@ class DigitsJob:
 
 
 def load_digits(folder: Path) -> DigitsJob:
-    """Read the example that comes with meshd."""
+    """Load the digits example from a directory that contains `digits.job.toml` and its data."""
     job = tomllib.loads((folder / "digits.job.toml").read_text(encoding="utf-8"))
     return DigitsJob(
         model=(folder / job["model"]).read_bytes(),
@@ -58,7 +62,7 @@ def load_digits(folder: Path) -> DigitsJob:
 
 
 def labels_of(output: bytes) -> Array:
-    """The labels in one shard's output (.npz)."""
+    """Return the predicted labels from one shard's output, which is an .npz file."""
     with np.load(io.BytesIO(output), allow_pickle=False) as arrays:
         return np.asarray(arrays["label"])
 

@@ -1,6 +1,6 @@
-"""Many daemons in one process, each with its own home: started, killed and restarted.
+"""Runs many daemons in one process, and lets the caller start, kill and restart each of them.
 
-`open_fleet` makes a `DaemonFleet`. The demo uses it, and so do tests and the simulator.
+`open_fleet` creates a `DaemonFleet`. The demo, the tests and the simulator all use it.
 """
 
 from __future__ import annotations
@@ -29,23 +29,27 @@ if TYPE_CHECKING:
 
 @dataclass(slots=True)
 class _DaemonTask:
+    """Handles for cancelling the task that runs one daemon, and for waiting until it has ended."""
+
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     ended: trio.Event = field(default_factory=trio.Event)
 
 
 @dataclass(slots=True)
 class DaemonFleet:
-    """Daemons by name, with their homes below one folder."""
+    """A set of named daemons in this process, each with its own home directory under `folder`."""
 
     shared: DaemonEnvironment
     folder: Path
     nursery: trio.Nursery
     daemons: dict[str, Daemon] = field(default_factory=dict)
-    """Those that run."""
+    """The daemons that are currently running, by name."""
     started: int = 0
+    """Total number of daemons started so far, including restarts and those since killed."""
     _tasks: dict[str, _DaemonTask] = field(default_factory=dict)
 
     def home(self, name: str) -> Path:
+        """Return the home directory of the named daemon, with unsafe characters escaped."""
         return self.folder / re.sub(
             r"^\.|[/%\x00]", lambda c: f"%{ord(c[0]):02X}", name.replace(" ", "-")
         )
@@ -53,7 +57,7 @@ class DaemonFleet:
     async def start(
         self, name: str, config: Config, plan_source: PlanSource | None = None
     ) -> Daemon:
-        """Start a daemon on the home of this name, which a daemon may have had before."""
+        """Start a daemon, reusing the home of an earlier daemon with the same name if it exists."""
         daemon = Daemon(self.home(name), config, self.shared, plan_source)
         task = self._tasks[name] = _DaemonTask()
 
@@ -72,29 +76,32 @@ class DaemonFleet:
         return daemon
 
     def kill(self, name: str) -> None:
-        """End a daemon without a goodbye to its peers: its sockets close."""
+        """Stop a daemon abruptly, as in a crash. Its peers only see its sockets close."""
         del self.daemons[name]
         self._tasks[name].scope.cancel()
 
     async def wait_ended(self, name: str) -> None:
-        """Wait until a daemon that was killed has released its home."""
+        """Wait until a killed daemon has finished stopping and has released its home directory."""
         if name in self._tasks and name not in self.daemons:
             await self._tasks[name].ended.wait()
 
     async def restart(self, name: str, daemon: Daemon) -> Daemon:
-        """Start a daemon with the same configuration on the home of one that was killed."""
+        """Start a replacement for the killed `daemon`, with the same configuration and home."""
         await self.wait_ended(name)
         return await self.start(name, daemon.config, daemon.plan_source)
 
     def remove_homes(self) -> None:
-        """Remove the homes of daemons that have ended."""
+        """Delete all homes, and `folder` if it is then empty. The daemons must have ended."""
         for name in self._tasks:
             shutil.rmtree(self.home(name), ignore_errors=True)
         with suppress(OSError):
             self.folder.rmdir()
 
     def load_presences(self) -> None:
-        """Give every daemon the signed presence of every other: a roster, not a first link."""
+        """Give every daemon the signed presence statements of all the others.
+
+        Like a preloaded roster, this lets the daemons find each other without a bootstrap link.
+        """
         roster = tuple(
             record
             for daemon in self.daemons.values()
@@ -104,13 +111,13 @@ class DaemonFleet:
             daemon.driver.post(RecordsLoaded(roster))
 
     async def release(self, clock: HeldClock) -> None:
-        """Start a clock that was held, and wake the daemons: their timers stood with it."""
+        """Start a paused clock, and wake all daemons so that they reschedule their timers."""
         await clock.start_at(clock.real())
         for daemon in self.daemons.values():
             daemon.driver.post(TimerFired())
 
     def name_of(self, node: NodeId) -> str:
-        """The name of a daemon that runs; else its id."""
+        """Return the name of the running daemon with this node id, or the id if there is none."""
         names = (n for n, daemon in self.daemons.items() if daemon.identity.node_id == node)
         return next(names, node)
 
@@ -119,9 +126,13 @@ class DaemonFleet:
 async def open_fleet(
     shared: DaemonEnvironment, folder: Path | None = None, keep: bool = False
 ) -> AsyncIterator[DaemonFleet]:
-    """An empty fleet, with homes in this folder or a new one; its daemons end with the context.
+    """Create an empty fleet, whose daemons are all stopped when the context exits.
 
-    Unless `keep`, their homes are then removed, and the folder if it is empty.
+    Args:
+        shared: The clock, worker pool and other resources that the daemons share.
+        folder: The directory for the daemons' homes. A new temporary directory by default.
+        keep: Whether to leave the homes on disk. Otherwise they are deleted on exit, as is `folder`
+            if it is then empty.
     """
     fleet: DaemonFleet | None = None
     try:
@@ -137,9 +148,10 @@ async def open_fleet(
 
 
 class HeldClock(MissionClock):
-    """Mission time that stands at its epoch until it is started; then real time, times `speed`.
+    """A mission clock that is paused at its epoch until started, then runs at `speed` times real
+    time.
 
-    So it takes no mission time to start daemons, however slow the machine is.
+    Daemons can thus be started without using up mission time, however slow the machine is.
     """
 
     def __init__(self, epoch: Instant, speed: float) -> None:
@@ -147,7 +159,11 @@ class HeldClock(MissionClock):
         self._held = True
 
     async def start_at(self, real: Instant) -> None:
-        """Return at that real instant, with the epoch just past. All processes have one UTC."""
+        """Wait until the real time `real`, and start the clock from its epoch at that instant.
+
+        Processes that pass the same instant get synchronised clocks, because they share one UTC
+        clock.
+        """
         self.anchor_real = real
         await trio.sleep(max(0, real - self.real()) / SECOND)
         while self.real() < real:

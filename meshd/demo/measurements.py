@@ -1,6 +1,6 @@
-"""Measures a fleet of daemons for the demo: its links, a round trip, and a job that loses a node.
+"""The measurements of the main demo: links, round-trip times, and a job that loses a node.
 
-`FleetProbe` does it; each method returns the record of its facts.
+`FleetProbe` takes each measurement on a running fleet and returns it as a `...Facts` struct.
 """
 
 from __future__ import annotations
@@ -30,52 +30,68 @@ from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import Cid, JobId, NodeId
 
 POLL_S = 0.1
+"""Interval at which the demo checks whether all planned links are up."""
+
 RETRY_S = 1.0
+"""Delay before a lost ping is retried, and the longest wait between checks of the demo's job."""
+
 ANSWER_S = 30.0
-"""A computer that is busy with other work takes seconds for each hop of a ping."""
+"""Timeout for one ping. It is long because a busy computer can take seconds for each hop."""
 
 STALL_S = 120.0
-"""A part of the demo fails after so long without progress. How long it takes in all is free."""
+"""Time without any progress after which a step of the demo fails.
+
+There is no limit on the total duration of a step.
+"""
 
 JOB = JobId("digits")
+"""The id and name of the job that the demo submits."""
+
 DEADLINE_S = 3_600.0
-"""Of the job: so far off that STALL_S decides."""
+"""Deadline of the demo's job. It is so long that a stuck job is caught by `STALL_S` instead."""
 
 
 class LinkFacts(msgspec.Struct, frozen=True):
+    """The number of planned links and of those that are up, and the seconds they took to
+    come up.
+    """
+
     planned: int
     up: int
     seconds: float
 
 
 class RouteFacts(msgspec.Struct, frozen=True):
+    """The predicted route between two sites, with its predicted and measured round-trip times."""
+
     path: tuple[str, ...]
     hops: int
     predicted_rtt_ms: float
     measured_rtt_ms: float
-    """Median of `measured_ms`."""
+    """The median of the measured round-trip times in `measured_ms`."""
     excess_ms: float
-    """Median of the time that each round trip took beyond its own prediction."""
+    """The median time by which a ping exceeded the round-trip time predicted for it."""
     measured_ms: tuple[float, ...]
     never_less_than_predicted: bool
     valid_until: str
+    """The time until which the predicted path holds, as text for display."""
 
 
 class PlaceFacts(msgspec.Struct, frozen=True):
-    """Why a shard ran where it did."""
+    """The explanation of why one shard was placed on its node, compared with the runner-up."""
 
     shard: int
     node: str
     why: str
     arrives_ms: float
-    """From its placement to the result at the sink."""
+    """Predicted time from the shard's placement until its result reaches the sink."""
     next_best: str
     next_why: str
     candidates: int
 
 
 class CostFacts(msgspec.Struct, frozen=True):
-    """The sums of the job's receipts."""
+    """The total cost of the demo's job, summed over the work receipts of its shards."""
 
     receipts: int
     nodes: int
@@ -85,24 +101,30 @@ class CostFacts(msgspec.Struct, frozen=True):
 
 
 class JobFacts(msgspec.Struct, frozen=True):
+    """The outcome of the demo's job, during which one satellite is killed."""
+
     shards: int
     completed: int
     replaced: int
+    """Number of times that a shard was reassigned to another node."""
     killed: str
+    """Name of the satellite that was killed, or "" if none was."""
     killed_held: int
+    """Number of running shards and undelivered results that the killed satellite held."""
     holders: int
     accuracy: float
     held_out: int
     matches_local: bool
+    """Whether the job's labels equal those from running the model in this process."""
     seconds: float
     placed: PlaceFacts | None
-    """None if no placement is remembered."""
+    """The explanation of one shard's placement, or None if no suitable one was recorded."""
     cost: CostFacts
 
 
 @dataclass(slots=True)
 class FleetProbe:
-    """Measures a fleet whose daemons are named by their sites."""
+    """Takes the demo's measurements on a fleet whose daemons are named after their sites."""
 
     fleet: DaemonFleet
 
@@ -113,12 +135,16 @@ class FleetProbe:
     # --- links ----------------------------------------------------------------------------------
 
     async def wait_linked(self, tell: Callable[[str], None]) -> LinkFacts:
-        """Wait until every contact of the plan that is open now has a link."""
+        """Wait until every contact that is currently open in the plan has a working link.
+
+        Raises:
+            MeshError: "links-missing" if no further link comes up for `STALL_S`.
+        """
         started = trio.current_time()
         most = 0
         watchdog = Watchdog(STALL_S, started)
         while True:
-            (planned, up) = self._link_counts()
+            planned, up = self._link_counts()
             now = trio.current_time()
             if planned and up == planned:
                 return LinkFacts(planned, up, round(now - started, 2))
@@ -131,7 +157,7 @@ class FleetProbe:
             await trio.sleep(POLL_S)
 
     def _link_counts(self) -> tuple[int, int]:
-        """Contacts that are open now between living daemons, and how many have a link."""
+        """Return the number of open contacts between running daemons, and how many have a link."""
         plan = next(iter(self.daemons.values())).node.router.plan
         if plan is None:
             return 0, 0
@@ -151,7 +177,13 @@ class FleetProbe:
     async def measure(
         self, source: str, target: str, count: int, tell: Callable[[str], None]
     ) -> RouteFacts:
-        """The predicted route, and round trips over it, each beside its own prediction."""
+        """Ping `target` from `source` `count` times, and compare each time with its prediction.
+
+        Lost pings are retried.
+
+        Raises:
+            MeshError: If there is no route, or no ping is answered for `STALL_S`.
+        """
         daemon = self.daemons[source]
         plan = daemon.node.router.plan
         assert plan is not None
@@ -169,12 +201,12 @@ class FleetProbe:
                 measured.append(ping.measured_rtt_ms)
                 predicted.append(ping.predicted_rtt_ms)
             else:
-                tell(f"a ping is lost, and sent again: {ping.message or 'no route'}")
+                tell(f"a ping was lost, retrying: {ping.message or 'no route'}")
                 await trio.sleep(RETRY_S)
             if watchdog.has_stalled(len(measured), trio.current_time()):
                 raise MeshError(ping.code or "no-route", ping.message or f"no route to {target}")
             if len(measured) < count and watchdog.is_report_due(trio.current_time()):
-                tell(f"waiting for {target}: {len(measured)} of {count} pings are answered")
+                tell(f"waiting for {target}: {len(measured)} of {count} pings answered")
         excess = [m - p for m, p in zip(measured, predicted, strict=True)]
         return RouteFacts(
             path=route.path,
@@ -192,7 +224,17 @@ class FleetProbe:
     async def run_job(
         self, digits: DigitsJob, ends: tuple[str, str], tell: Callable[[str], None]
     ) -> JobFacts:
-        """Submit at one end, kill a node that holds shards, read the results at the other end."""
+        """Run the digits job, kill a satellite that holds some of its shards, and check the
+        results.
+
+        Args:
+            digits: The model and images of the job.
+            ends: The names of the site that submits the job and the site that collects its results.
+            tell: Callback for lines of progress.
+
+        Raises:
+            MeshError: "job-failed" if the job fails or stalls.
+        """
         origin, sink = (self.daemons[end] for end in ends)
         started = trio.current_time()
         self._submit(digits, origin, sink.identity.node_id)
@@ -222,7 +264,12 @@ class FleetProbe:
     async def _follow_job(
         self, ends: tuple[str, str], tell: Callable[[str], None]
     ) -> tuple[str, int]:
-        """Wait until the job ends or stalls. At its first result, `kill_holder`: what that says."""
+        """Wait until the job ends or stalls, and kill one holder after the first shard finishes.
+
+        Returns:
+            The name of the killed satellite and the number of shards that it held, as from
+                `kill_holder`.
+        """
         origin = self.daemons[ends[0]]
         watchdog = Watchdog(STALL_S, trio.current_time())
         killed = ""
@@ -267,15 +314,25 @@ class FleetProbe:
         origin.driver.post(JobSubmitted(JOB, msgspec.msgpack.encode(spec)))
 
     def gateways(self, ends: tuple[str, ...]) -> Iterator[str]:
-        """The neighbours of these ends: without them an end waits for the next satellite."""
+        """Yield the names of the satellites that are currently linked to the given ground stations.
+
+        The demo does not kill these, because a station would then have to wait for the next
+        satellite.
+        """
         for end in ends:
             for neighbour in self.daemons[end].node.neighbours.view():
                 yield self.fleet.name_of(neighbour.node)
 
     def kill_holder(self, job: JobView, spared: set[str]) -> tuple[str, int]:
-        """Kill the satellite that holds most running shards, else most undelivered results.
+        """Kill the satellite with the most running shards, breaking ties by undelivered results.
 
-        Returns its name and how many it held; ("", 0) when no satellite holds any.
+        Args:
+            job: The current state of the job.
+            spared: The names of daemons that must not be killed.
+
+        Returns:
+            The satellite's name and the number of shards that it held, or ("", 0) if no eligible
+                satellite holds any.
         """
         running = self._holders(job, Phase.HELD)
         undelivered = self._holders(job, Phase.FINISHED)
@@ -296,18 +353,21 @@ def _is_about_job(notification: Notification) -> bool:
 
 
 def _completed_job(origin: Daemon) -> JobView:
-    """Raises MeshError "job-failed" when the job is not completed."""
+    """Return the demo's job, or raise `MeshError` "job-failed" if it has not completed."""
     job = origin.node.scheduler.coordinator.find(JOB)
     assert job is not None
     if job.row.status is not JobStatus.COMPLETED:
         done = f"{job.count(Phase.DELIVERED)} of {len(job.rows)} shards"
-        message = f"the job is {job.row.status} with {done} {job.row.code}".strip()
+        reason = f" ({job.row.code})" if job.row.code else ""
+        message = f"the job did not complete: status {job.row.status}{reason}, {done} delivered"
         raise MeshError("job-failed", message)
     return job
 
 
 def _placement(origin: Daemon, shards: int) -> PlaceFacts | None:
-    """The placement of the first shard that had several candidates."""
+    """Explain the placement of the first shard that had several candidates; None if there
+    is none.
+    """
     coordinator = origin.node.scheduler.coordinator
     for shard in range(shards):
         if coordinator.placement_of(JOB, shard) is None:

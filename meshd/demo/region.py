@@ -1,7 +1,8 @@
-"""A service over a city, which satellites hand over to each other.
+"""The demo of a service that stays above a city while satellites hand it over to each other.
 
-A satellite is over a place for some minutes, so mission time runs 60 times as fast. The service
-counts its own turns: a state that was lost at a hand-over would show.
+A satellite stays above a place for several minutes, so the demo runs mission time at 60 times real
+time. The service's state is a counter that each turn (one run of its program) increments, so any
+state lost in a handover would be visible.
 """
 
 from __future__ import annotations
@@ -30,33 +31,46 @@ from protocols.jobspec import RegionSpec
 from protocols.types import HOUR
 
 SPEED = 60.0
+"""Speed of the mission clock in the region demo, as a multiple of real time."""
+
 EVERY_S = 30.0
-"""Mission time from turn to turn: half a second here."""
+"""Interval between the service's turns in mission time, which is half a second of real time."""
 
 RADIUS_KM = 2_500.0
+"""Radius of the region around the city above which the service must run."""
+
 HANDOVERS = 5
+"""Number of handovers between satellites after which the region demo ends."""
+
 STALL_S = 120.0
-"""The demo fails after so long without a turn."""
+"""Real time without a completed turn of the service after which the demo fails."""
 
 COUNT = 'read n; echo "$((n + 1))"'
+"""The shell script of one turn, which reads the previous count and prints the next."""
+
 NAME = "count"
+"""Name of the counting service that the demo starts."""
+
 POLL_S = 0.2
+"""Interval, in real time, at which the demo checks the service for new handovers."""
+
 LASTS_NS = HOUR + HOUR // 4
-"""Mission time for which satellites are needed."""
+"""Mission time that the demo may take. Only satellites that pass within it get a daemon."""
 
 
 class RegionFacts(msgspec.Struct, frozen=True):
-    """The results of one run."""
+    """The measurements from one run of the region demo."""
 
     place: str
     daemons: int
     speed: float
     turns: int
     state: str
+    """The service's final state as text, which equals `turns` if no state was lost."""
     satellites: tuple[str, ...]
-    """Those that ran the service, in order."""
+    """The names of the satellites that ran the service, in order."""
     gaps_ms: tuple[float, ...]
-    """Mission time without a satellite, at each hand-over."""
+    """The mission time during which no satellite ran the service, for each handover."""
     seconds: float
 
 
@@ -94,9 +108,11 @@ async def _run(place: str, tell: Tell) -> RegionFacts:
 
 
 async def region_demo(place: str, tell: Tell) -> RegionFacts:
-    """Run a service over a city until it has been handed over several times.
+    """Run a counting service above the city `place` until it has been handed over several times.
 
-    Raises NotFound for an unknown city, and MeshError "too-few-hand-overs".
+    Raises:
+        NotFound: If the city is unknown.
+        MeshError: "too-few-hand-overs" if the service stalls before `HANDOVERS` handovers.
     """
     try:
         return await _run(place, tell)
@@ -105,7 +121,7 @@ async def region_demo(place: str, tell: Tell) -> RegionFacts:
 
 
 def _passing(region: RegionSpec, plan: ContactPlan) -> set[str]:
-    """The satellites that pass the region during the demo, and the cities."""
+    """Return the names of all ground stations and of the satellites that pass during the demo."""
     stays = coverage_of(plan, region).stays()
     there = {plan.names[stay.site] for stay in stays if stay.begin < plan.start + LASTS_NS}
     cities = (name for name, kind in zip(plan.names, plan.kinds, strict=True) if kind == "ground")
@@ -113,7 +129,7 @@ def _passing(region: RegionSpec, plan: ContactPlan) -> set[str]:
 
 
 def _turn(region: RegionSpec) -> dict[str, Any]:
-    """One turn as a job: it reads the last count and writes the next."""
+    """Return the job specification of one turn, which reads the last count and writes the next."""
     return {
         "name": NAME,
         "kind": "command",
@@ -123,7 +139,7 @@ def _turn(region: RegionSpec) -> dict[str, Any]:
 
 
 async def _wait_for_handovers(services: ServicesApi, tell: Tell) -> ServiceDetail:
-    """The service after HAND_OVERS hand-overs, each of which is reported."""
+    """Report each handover of the service, and return its status after `HANDOVERS` of them."""
     count = 0
     turns = 0
     watchdog = Watchdog(STALL_S, trio.current_time())

@@ -1,7 +1,7 @@
-"""Two demonstrations of served models, each on real daemons and through their control sockets.
+"""Two demos of model serving, which run real daemons and use them through their control sockets.
 
-`stream_demo` classifies frames over a city while satellites pass. `chat_demo` cuts a language model
-over three satellites, and kills one of them in the middle of an answer.
+`stream_demo` classifies a stream of images above a city while satellites pass. `chat_demo` splits a
+language model across three satellites, and kills one of them in the middle of a response.
 """
 
 from __future__ import annotations
@@ -37,49 +37,74 @@ from protocols.errors import MeshError
 from protocols.types import MINUTE
 
 SPEED = 60.0
+"""Speed of the mission clock in the streaming demo, as a multiple of real time."""
+
 FRAMES_HZ = 25.0
+"""Number of images that the streaming demo sends per second of real time."""
+
 HANDOVERS = 4
+"""Default number of handovers between satellites after which the streaming demo ends."""
+
 LASTS_NS = 50 * MINUTE
-"""Mission time for which satellites are needed."""
+"""Mission time that the streaming demo may take. Only satellites in view by then get a daemon."""
 
 LOADING_S = 300.0
+"""Timeout, in real time, for all replicas of a demo's model to load."""
 
 CHAT_CITY = "London"
+"""The ground station from which the chat demo sends its requests."""
+
 PROMPT = "Write a short story about a ship and the satellite above it."
+"""The prompt that the chat demo sends to the language model."""
+
 TOKENS = 96
+"""Maximum number of tokens in each response of the chat demo."""
+
 KILLED_AFTER = 32
+"""Number of streamed tokens after which the chat demo kills a satellite."""
 
 
 class StreamFacts(msgspec.Struct, frozen=True):
-    """The results of one run. Times are real."""
+    """The measurements from one run of the streaming demo. All times are real time."""
 
     place: str
     daemons: int
     speed: float
     frames: int
     lost: int
+    """Number of frames that got an error or no response."""
     accuracy: float
     satellites: tuple[str, ...]
+    """The names of the satellites that served the model, in order."""
     gaps_ms: tuple[float, ...]
+    """The extra latency of the first response from the new satellite, for each handover."""
     round_trip_ms: float
-    """The median."""
+    """The median round-trip time of the frames that were answered successfully."""
 
 
 class ChatFacts(msgspec.Struct, frozen=True):
-    """An answer during which a satellite was killed, beside the same answer undisturbed."""
+    """The result of the chat demo, which compares responses with and without a satellite
+    failure.
+    """
 
     text: str
+    """The text of the response during which the satellite was killed."""
     is_same_text: bool
+    """Whether that response is identical to the one generated without a failure."""
     killed: str
     calm: dict[str, Any]
+    """Statistics of the response without a failure, from the chat completion's `meshd` field."""
     disturbed: dict[str, Any]
-    """As `meshd` in a chat completion."""
+    """Statistics of the response with the failure, from the chat completion's `meshd` field."""
 
 
 @asynccontextmanager
 async def _mesh(
     config: Config, tell: Tell, choose: Callable[[ContactPlan], Collection[str]]
 ) -> AsyncIterator[DaemonFleet]:
+    """Start daemons for the sites that `choose` selects, then start the clock and yield
+    the fleet.
+    """
     clock = HeldClock(parse_instant(EPOCH), config.speed)
     try:
         async with open_fleet(DaemonEnvironment(clock, WorkerPool())) as fleet:
@@ -91,7 +116,14 @@ async def _mesh(
 
 
 async def _serve(daemon: Daemon, package: ModelPackage, name: str, **where: Any) -> None:
-    """Return once all replicas are loaded."""
+    """Upload and serve a model on a daemon, and wait until all of its replicas are ready.
+
+    Args:
+        where: The placement fields of the `ServeRequest`, such as `over` or `on`.
+
+    Raises:
+        MeshError: "time-out" if the replicas are not ready within `LOADING_S`.
+    """
     await trio.to_thread.run_sync(upload, Client(daemon.home), package.blobs)
     model = await daemon.api.models.serve(ServeRequest(name, **package.fields, **where))
     with trio.move_on_after(LOADING_S):
@@ -106,9 +138,19 @@ async def _serve(daemon: Daemon, package: ModelPackage, name: str, **where: Any)
 
 
 async def stream_demo(
-    place: str, tell: Tell, *, ground: str = "", hand_overs: int = HANDOVERS
+    place: str, tell: Tell, *, ground: str = "", handovers: int = HANDOVERS
 ) -> StreamFacts:
-    """With `ground` "highest" the city has one antenna. Raises MeshError "too-few-hand-overs"."""
+    """Stream digit images to a model served above a city, and measure the effect of handovers.
+
+    Args:
+        place: The name of the city.
+        tell: Callback for lines of progress.
+        ground: The policy for ground links. With "highest", the city has only one antenna.
+        handovers: The number of handovers after which the demo ends.
+
+    Raises:
+        MeshError: "too-few-hand-overs" if they do not all happen within `LASTS_NS`.
+    """
     city = find_city(place).name
     config = Config(
         constellation="iridium",
@@ -123,7 +165,7 @@ async def stream_demo(
     async with _mesh(config, tell, partial(_passing, city)) as fleet:
         await _serve(fleet.daemons[city], package, "digits", over=[city])
         tell(f"{city} sends {FRAMES_HZ:g} digits a second, while time runs {SPEED:g} times as fast")
-        answers = await _classify(fleet.daemons[city], hand_overs, tell)
+        answers = await _classify(fleet.daemons[city], handovers, tell)
         daemons = len(fleet.daemons)
     good = [answer for answer in answers if answer.error is None]
     right = [answer.outputs["label"][0] == labels[answer.number % len(labels)] for answer in good]
@@ -142,11 +184,13 @@ async def stream_demo(
 
 
 def _passing(city: str, plan: ContactPlan) -> set[str]:
+    """Return the names of the city and of all satellites that link to it during the demo."""
     contacts = plan.contacts_of(plan.index_of(city))
     return {city, *(plan.names[c.peer] for c in contacts if c.begin < plan.start + LASTS_NS)}
 
 
-async def _classify(daemon: Daemon, hand_overs: int, tell: Tell) -> list[Answer]:
+async def _classify(daemon: Daemon, handovers: int, tell: Tell) -> list[Answer]:
+    """Stream images to the model until the given number of handovers, and return the responses."""
     images = np.load(DIGITS / "images.npy")
     answers = list[Answer]()
     end = parse_instant(EPOCH) + LASTS_NS
@@ -164,12 +208,12 @@ async def _classify(daemon: Daemon, hand_overs: int, tell: Tell) -> list[Answer]
             if answer.gap_ms is not None or not answer.number:
                 gap = "" if answer.gap_ms is None else f", after a gap of {answer.gap_ms:.1f} ms"
                 tell(f"{answer.node} answers from frame {answer.number} on{gap}")
-                hand_overs -= answer.gap_ms is not None
-            if not hand_overs:
+                handovers -= answer.gap_ms is not None
+            if not handovers:
                 return answers
             if daemon.context.clock.now() > end:
                 break
-    message = "too few satellites have served the model in time; is this computer busy?"
+    message = "too few handovers happened before the demo's time ran out; is this computer busy?"
     raise MeshError("too-few-hand-overs", message)
 
 
@@ -177,7 +221,12 @@ async def _classify(daemon: Daemon, hand_overs: int, tell: Tell) -> list[Answer]
 
 
 async def chat_demo(package: ModelPackage, tell: Tell) -> ChatFacts:
-    """`package` has three stages."""
+    """Generate the same response twice, and kill a satellite in the middle of the second one.
+
+    Args:
+        package: A language model that is split into three stages, one for each satellite.
+        tell: Callback for lines of progress.
+    """
     config = Config(constellation="iridium", stations=(CHAT_CITY,), epoch=EPOCH, emulate_light=True)
     chain: list[str] = []
 
@@ -189,12 +238,12 @@ async def chat_demo(package: ModelPackage, tell: Tell) -> ChatFacts:
         city = fleet.daemons[CHAT_CITY]
         victim = chain[1]
         await _serve(city, package, "chat", on=chain)
-        tell(f"its stages are on {' > '.join(chain)}, each with a spare on another of them")
+        tell(f"its stages are on {' > '.join(chain)}, each with a standby on another of them")
         calm_text, calm = await trio.to_thread.run_sync(ask_chat, Client(city.home), lambda: None)
         tell(f"{CHAT_CITY} has an answer to: {PROMPT}")
 
         def kill() -> None:
-            """As in orbit, it says no goodbye: its links fall silent."""
+            """Kill the satellite as if it failed in orbit: its links go silent without closing."""
             fleet.shared.laboratory.faults.add(frozenset({fleet.daemons[victim].context.me}))
             fleet.kill(victim)
             tell(f"it asks again; after {KILLED_AFTER} tokens {victim} is killed")
@@ -205,7 +254,11 @@ async def chat_demo(package: ModelPackage, tell: Tell) -> ChatFacts:
 
 
 def _three_satellites(plan: ContactPlan) -> list[str]:
-    """The satellite that stays longest over the city, and its two nearest lasting neighbours."""
+    """Choose the satellites for the model's three stages.
+
+    They are the satellite that stays in view of the city longest, and its two nearest neighbours
+    among those that stay linked to it for more than five minutes.
+    """
     now = parse_instant(EPOCH)
     overhead = (c for c in plan.contacts_of(plan.index_of(CHAT_CITY)) if c.begin <= now < c.finish)
     first = max(overhead, key=lambda contact: contact.finish).peer
@@ -216,7 +269,15 @@ def _three_satellites(plan: ContactPlan) -> list[str]:
 
 
 def ask_chat(client: Client, in_the_middle: Callable[[], object]) -> tuple[str, dict[str, Any]]:
-    """The text of an answer, and its speed."""
+    """Request a streamed chat completion for `PROMPT`, and return its text and statistics.
+
+    Args:
+        client: The connection to the daemon that receives the request.
+        in_the_middle: A function that is called once, after `KILLED_AFTER` tokens.
+
+    Raises:
+        MeshError: If the daemon reports an error or stops before the response is complete.
+    """
     messages = [{"role": "user", "content": PROMPT}]
     text = ""
     request = {"model": "chat", "messages": messages, "max_tokens": TOKENS, "temperature": 0}
@@ -230,4 +291,4 @@ def ask_chat(client: Client, in_the_middle: Callable[[], object]) -> tuple[str, 
         text += chunk["choices"][0]["delta"]["content"]
         if number == KILLED_AFTER:
             in_the_middle()
-    raise MeshError("daemon-gone", "the daemon ended before the answer")
+    raise MeshError("daemon-gone", "the daemon stopped before the response was complete")

@@ -1,8 +1,11 @@
-"""Examples that come with meshd: a model that reads handwritten digits, and one for file types."""
+"""The examples that ship with meshd: classifiers for handwritten digits and for file types."""
 
 from __future__ import annotations
 
 from pathlib import Path
 
 DIGITS = Path(__file__).parent / "digits"
-"""The folder of `digits.job.toml`; `train_digits.py` makes its files."""
+"""The directory of the digits example, with `digits.job.toml` and its model and data.
+
+`train_digits.py` generates these files.
+"""

@@ -1,9 +1,9 @@
-"""The file-type example: detects the type of each file of a folder with magika's model.
+"""The file type example, which classifies each file in a directory with Magika's model.
 
-The model, an ONNX file of 3 MB, and the names of its outputs come with the `magika` package
-(Google, Apache-2.0), which meshd does not need otherwise: `pip install magika`. The bytes that the
-model reads of a file, and how its scores become a label, follow the package's description of its
-version 3 models; the tests compare the labels with the package's own.
+The model (a 3 MB ONNX file) and its labels come from the `magika` package (Google, Apache-2.0),
+which meshd does not otherwise need: `pip install magika`. Feature extraction and the conversion of
+scores to a label follow the package's description of its version 3 models. The tests compare the
+resulting labels with the package's own.
 """
 
 from __future__ import annotations
@@ -22,23 +22,34 @@ from numpy.typing import NDArray
 from protocols.errors import InputError, MeshError
 
 FILES_MAX = 20_000
+"""Maximum number of files that the file type example classifies in one run."""
+
 _CONFIDENT = 0.5
+"""Minimum score for trusting a predicted file type that has no threshold of its own."""
 
 
 @dataclass(frozen=True, slots=True)
 class FileTypes:
-    """A model that reads the two ends of a file, and the names of the types."""
+    """Magika's file type model, with the preprocessing of files and the interpretation of scores.
+
+    The model classifies a file from the bytes at its beginning and its end.
+    """
 
     model: Path
     config: dict[str, Any]
     is_text: dict[str, bool]
+    """Whether each file type is a text format, by label."""
 
     @property
     def names(self) -> list[str]:
+        """The labels of the file types, in the order of the model's output scores."""
         return list(self.config["target_labels_space"])
 
     def sample(self, path: Path) -> NDArray[np.int32] | str:
-        """What the model reads of a file; or the label, of a file too short for the model."""
+        """Return the model's input for a file, or its label if the file is too short to classify.
+
+        The input is the file's first and last bytes, stripped of outer whitespace and padded.
+        """
         begin_max = self.config["beg_size"]
         end_max = self.config["end_size"]
         padding = self.config["padding_token"]
@@ -61,7 +72,10 @@ class FileTypes:
         return sample
 
     def label(self, scores: NDArray[np.float32]) -> tuple[str, float]:
-        """The label of one file's scores, and how sure the model is of it."""
+        """Return the label for one file's scores, and the model's confidence in its top prediction.
+
+        If the confidence is below the threshold for that type, the label is "txt" or "unknown".
+        """
         best = int(np.argmax(scores))
         name = self.names[best]
         score = float(scores[best])
@@ -72,8 +86,12 @@ class FileTypes:
 
 
 def load_file_types() -> FileTypes:
-    """The model of the magika package. Raises MeshError "magika-missing"."""
-    package = importlib.util.find_spec("magika")  # for its files: it is not imported
+    """Locate the model in the installed `magika` package, and load its configuration.
+
+    Raises:
+        MeshError: "magika-missing" if the package or its version 3 model is not installed.
+    """
+    package = importlib.util.find_spec("magika")  # Only its data files are needed, so skip import.
     folder = Path(package.origin).parent if package and package.origin else None
     models = sorted(folder.glob("models/standard_v3_*/model.onnx")) if folder else []
     if folder is None or not models:
@@ -88,12 +106,17 @@ def load_file_types() -> FileTypes:
 
 
 def files_below(folder: Path) -> list[Path]:
-    """Every plain file below a folder, in order of name; links are left out."""
+    """Return all regular files in a directory tree, sorted by path and without symbolic links.
+
+    Raises:
+        InputError: "missing-file" if `folder` is not a directory, or "bad-input" if it has no files
+            or more than `FILES_MAX`.
+    """
     if not folder.is_dir():
-        raise InputError("missing-file", f"{folder} is no folder")
+        raise InputError("missing-file", f"{folder} is not a folder")
     files = sorted(p for p in folder.rglob("*") if p.is_file() and not p.is_symlink())
     if not 1 <= len(files) <= FILES_MAX:
-        message = f"{folder} has {len(files)} files; there must be 1 to {FILES_MAX}"
+        message = f"{folder} has {len(files)} files, but must have between 1 and {FILES_MAX}"
         raise InputError("bad-input", message)
     return files
 
@@ -101,12 +124,20 @@ def files_below(folder: Path) -> list[Path]:
 def labels_of(
     types: FileTypes, samples: Sequence[NDArray[np.int32] | str], scores: NDArray[np.float32]
 ) -> list[tuple[str, float]]:
-    """The label and score of each file: from the model, unless `sample` gave the label."""
+    """Return the label and confidence of each file, in the order of `samples`.
+
+    Args:
+        types: The model's configuration.
+        samples: The result of `FileTypes.sample` for each file. A string is already the label, and
+            gets a confidence of 1.
+        scores: The model's output, with one row for each sample that is an array.
+    """
     rows = iter(scores)
     return [(s, 1.0) if isinstance(s, str) else types.label(next(rows)) for s in samples]
 
 
 def _few_bytes(data: bytes) -> str:
+    """Return the label of a file too short for the model: "txt" if it is UTF-8, else "unknown"."""
     try:
         data.decode("utf-8")
     except UnicodeDecodeError:

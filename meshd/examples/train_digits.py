@@ -1,12 +1,13 @@
-"""Makes the files of the digits example: `python -m meshd.examples.train_digits [folder]`.
+"""Generates the files of the digits example: `python -m meshd.examples.train_digits [folder]`.
 
-Trains a small perceptron on scikit-learn's bundled digits, 1,797 images of 8 x 8 pixels with
-values 0 to 16 (E. Alpaydin and C. Kaynak, UCI, 1998). 80% are for training, 20% held out,
-stratified by label, seed 0; the accuracy that counts is on the held-out images. Needs
-scikit-learn and onnx, which meshd itself does not.
+The script trains a small multilayer perceptron on the digits data set that comes with scikit-learn:
+1,797 images of 8 x 8 pixels with values from 0 to 16 (E. Alpaydin and C. Kaynak, UCI, 1998). It
+uses 80% for training and holds out 20% to measure accuracy, stratified by label with seed 0. It
+needs scikit-learn and onnx, which meshd itself does not.
 
-Writes digits.onnx (`images` uint8 [N, 64] in; `label` int64 [N] and `probability` float32 [N, 10]
-out), images.npy, labels.npy, held_out.npy (indices, ascending) and digits.job.toml.
+It writes digits.onnx, images.npy, labels.npy, held_out.npy (indices in ascending order) and
+digits.job.toml. The model's input is `images` (uint8 [N, 64]), and its outputs are `label` (int64
+[N]) and `probability` (float32 [N, 10]).
 """
 
 from __future__ import annotations
@@ -23,11 +24,22 @@ from meshd.adapters.terminal import print_line
 from meshd.examples import DIGITS
 
 SEED = 0
+"""Random seed for the train/test split and for training, so that the files are reproducible."""
+
 HELD_OUT = 0.2
+"""Fraction of the images that is excluded from training and used to measure accuracy."""
+
 HIDDEN = 64
+"""Number of units in the perceptron's single hidden layer."""
+
 PIXEL_MAX = 16.0
+"""The highest pixel value in the data set, by which inputs are scaled to the range 0 to 1."""
+
 OPSET = 17
+"""The ONNX operator set version of the exported model."""
+
 IR_VERSION = 8
+"""The ONNX file format (IR) version of the exported model."""
 
 JOB = """\
 # Read 1,797 handwritten digits on whichever satellites finish first.
@@ -44,22 +56,24 @@ wall_s = 10
 memory_mb = 512
 output_mb = 4
 """
+"""The content of the example's job file, `digits.job.toml`."""
 
 
 @dataclass(frozen=True, slots=True)
 class DigitsDataset:
-    """Images uint8 [N, 64], their labels int64 [N], and which indices are held out."""
+    """The digits data: images (uint8 [N, 64]), labels (int64 [N]) and the held-out indices."""
 
     images: NDArray[np.uint8]
     labels: NDArray[np.int64]
     held_out: NDArray[np.int64]
 
     def training(self) -> NDArray[np.int64]:
+        """Return the indices of the training images, which are all that are not held out."""
         return np.setdiff1d(np.arange(len(self.labels)), self.held_out)
 
 
 def main(folder: Path) -> None:
-    """Make every file in `folder`."""
+    """Train the model, write all files of the example into `folder`, and print the accuracy."""
     folder.mkdir(parents=True, exist_ok=True)
     digits = load()
     model, accuracy = train(digits)
@@ -68,24 +82,26 @@ def main(folder: Path) -> None:
     np.save(folder / "labels.npy", digits.labels)
     np.save(folder / "held_out.npy", digits.held_out)
     (folder / "digits.job.toml").write_text(JOB)
-    print_line(f"{folder}: {accuracy:.4f} of {len(digits.held_out)} held-out images right")
+    print_line(f"{folder}: accuracy {accuracy:.4f} on {len(digits.held_out)} held-out images")
 
 
 def load() -> DigitsDataset:
-    """The bundled digits and the split."""
+    """Load scikit-learn's digits data set, and choose the images to hold out."""
     from sklearn.datasets import load_digits
     from sklearn.model_selection import train_test_split
 
-    bundle = load_digits()
-    labels = bundle.target.astype(np.int64)
+    dataset = load_digits()
+    labels = dataset.target.astype(np.int64)
     _, held_out = train_test_split(
         np.arange(len(labels)), test_size=HELD_OUT, stratify=labels, random_state=SEED
     )
-    return DigitsDataset(bundle.data.astype(np.uint8), labels, np.sort(held_out).astype(np.int64))
+    return DigitsDataset(dataset.data.astype(np.uint8), labels, np.sort(held_out).astype(np.int64))
 
 
 def train(digits: DigitsDataset) -> tuple[bytes, float]:
-    """The model as ONNX, and its accuracy on the held-out images."""
+    """Train the classifier, and return it in ONNX format with its accuracy on the
+    held-out images.
+    """
     from sklearn.neural_network import MLPClassifier
 
     scaled = digits.images / PIXEL_MAX
@@ -97,7 +113,11 @@ def train(digits: DigitsDataset) -> tuple[bytes, float]:
 
 
 def to_onnx(weights: list[Any], biases: list[Any]) -> bytes:
-    """Cast, scale, Gemm and Relu, Gemm, Softmax; ArgMax is the label."""
+    """Build and serialise the ONNX graph of a two-layer perceptron from each layer's parameters.
+
+    The graph scales the pixels and applies Gemm, Relu and Gemm. Softmax then gives the
+    probabilities, and ArgMax the label.
+    """
     from onnx import TensorProto, checker, helper, numpy_helper
 
     constants = {"scale": np.float32(1 / PIXEL_MAX)}

@@ -1,4 +1,4 @@
-"""The demo: 72 daemons on real sockets, a route, and a job that loses a satellite."""
+"""Tests the main demo end to end: 72 daemons on real sockets, a route, and a killed satellite."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ from sim.replay import replay_recording
 
 @pytest.mark.long
 def test_the_demo_keeps_its_promises_and_replays(tmp_path: Path) -> None:
-    """One run for both claims: all 72 daemons are recorded, and each recording replays the same."""
+    """The demo meets its claims, and the recordings of all 72 daemons replay identically.
+
+    Both are checked in one run, because the demo is slow.
+    """
     lines: list[str] = []
     results: list[DemoFacts] = []
     demo = Demo(lines.append, record=tmp_path)
@@ -24,7 +27,7 @@ def test_the_demo_keeps_its_promises_and_replays(tmp_path: Path) -> None:
     assert broken_promises(facts) == []
     assert (facts.daemons, facts.daemons_alive) == (72, 71)
     assert facts.links.up == facts.links.planned > 100
-    assert facts.route.measured_rtt_ms >= facts.route.predicted_rtt_ms > 113  # the great circle
+    assert facts.route.measured_rtt_ms >= facts.route.predicted_rtt_ms > 113  # Great-circle bound.
     assert facts.route.path[0] == "London" and facts.route.path[-1] == "Sydney"
     assert facts.job.completed == facts.job.shards == 24
     assert facts.job.replaced >= 1
@@ -43,4 +46,4 @@ def test_the_demo_keeps_its_promises_and_replays(tmp_path: Path) -> None:
     assert [replay.difference for replay in replays if not replay.same] == []
     assert {replay.ended for replay in replays} == {"stopped"}
     assert min(replay.events for replay in replays) > 20
-    assert sum(replay.effects for replay in replays) > 5_000  # a busy computer has fewer effects
+    assert sum(replay.effects for replay in replays) > 5_000  # Low, to allow for a busy computer.

@@ -1,4 +1,4 @@
-"""The digits example: its script writes these files, and predictions do not depend on batches."""
+"""Tests that the digits example is accurate, reproducible and independent of batch size."""
 
 from __future__ import annotations
 
@@ -12,8 +12,13 @@ import pytest
 from meshd.examples import DIGITS, train_digits
 
 HELD_OUT = np.load(DIGITS / "held_out.npy")
+"""Indices of the example's images that the model was not trained on."""
+
 IMAGES = np.load(DIGITS / "images.npy")
+"""All images of the digits example, one row of 64 pixels each."""
+
 LABELS = np.load(DIGITS / "labels.npy")
+"""The true digit of each image in the example."""
 
 
 def infer(model: Path, images: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
@@ -48,7 +53,7 @@ def test_a_prediction_does_not_depend_on_its_batch(shards: int) -> None:
     parts = [infer(DIGITS / "digits.onnx", part) for part in np.array_split(IMAGES, shards)]
     label, probability = (np.concatenate(column) for column in zip(*parts, strict=True))
     np.testing.assert_array_equal(label, whole[0])
-    # A batch of one takes another matrix kernel, whose sums are in another order.
+    # A batch of one uses a different matrix kernel, which adds in a different order.
     np.testing.assert_allclose(probability, whole[1], rtol=0, atol=1e-6)
 
 
@@ -57,7 +62,7 @@ def test_the_files_are_what_their_script_makes(tmp_path: Path) -> None:
     train_digits.main(tmp_path)
     for name in ("images.npy", "labels.npy", "held_out.npy", "digits.job.toml"):
         assert (tmp_path / name).read_bytes() == (DIGITS / name).read_bytes(), name
-    # Weights are equal on the same machine; another's linear algebra may differ in last bits.
+    # Compare accuracy, not weights: linear algebra may round differently on another machine.
     assert abs(accuracy(tmp_path / "digits.onnx") - accuracy(DIGITS / "digits.onnx")) <= 0.02
 
 

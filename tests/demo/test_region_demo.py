@@ -1,4 +1,4 @@
-"""A service over a city, live: real daemons, a sky at 60 times its speed, one hand-over."""
+"""Tests the region demo with real daemons, at 60 times real time, through one handover."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def test_a_service_is_handed_over_with_its_state(monkeypatch: pytest.MonkeyPatch
     lines: list[str] = []
     facts = trio.run(region.region_demo, "London", lines.append)
     assert len(set(facts.satellites)) == len(facts.gaps_ms) + 1 >= 2
-    assert facts.turns == int(facts.state) >= 1  # no state was lost on the way
+    assert facts.turns == int(facts.state) >= 1  # No state was lost in the handover.
     assert any(facts.satellites[1] in line for line in lines)
 
 

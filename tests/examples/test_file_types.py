@@ -1,4 +1,4 @@
-"""What the example makes of files is what the magika package itself says of them."""
+"""Tests that the file type example gives the same labels as the `magika` package itself."""
 
 from __future__ import annotations
 
@@ -17,20 +17,27 @@ from meshd.examples import DIGITS, file_types
 from protocols.errors import MeshError
 
 THEIRS = Magika()
+"""The classifier of the `magika` package, which serves as the reference."""
+
 OURS = file_types.load_file_types()
+"""The example's own preprocessing and labelling for the same model."""
+
 SESSION = onnxruntime.InferenceSession(OURS.model, providers=["CPUExecutionProvider"])
+"""The ONNX Runtime session that runs the model on the example's inputs."""
 
 
 def ours(paths: list[Path]) -> list[str]:
+    """Return the label of each file according to the example."""
     samples = [OURS.sample(path) for path in paths]
     read = [sample for sample in samples if not isinstance(sample, str)]
     scores = np.empty((0, len(OURS.names)), dtype=np.float32)
-    for sample in read:  # all at once take 400 MB, which the session keeps
+    for sample in read:  # One batch would take 400 MB, which the session never frees.
         scores = np.vstack([scores, *SESSION.run(["target_label"], {"bytes": sample[None]})])
     return [label for label, _ in file_types.labels_of(OURS, samples, scores)]
 
 
 def theirs(paths: list[Path]) -> list[str]:
+    """Return the label of each file according to the `magika` package."""
     return [str(THEIRS.identify_path(path).output.label) for path in paths]
 
 
@@ -48,7 +55,10 @@ def test_labels_of_this_repository_are_magikas() -> None:
 
 
 TEXTS = st.sampled_from([b"<html><body>", b"import os\n", b'{"a": [1,2]}\n', b"a,b,c\n1,2,3\n"])
+"""Strategy for fragments of recognisable text formats: HTML, Python, JSON and CSV."""
+
 PIECES = st.lists(st.binary(max_size=40) | TEXTS | st.just(b" \n\t" * 900), max_size=6)
+"""Strategy for a file's content as a list of random bytes, text fragments and whitespace."""
 
 
 @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])

@@ -1,4 +1,4 @@
-"""How docs/reference/protocol.md writes the type of a field, from the type in the code."""
+"""Formats the type of a message field in the notation of docs/reference/protocol.md."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ WRITTEN_OUT = {
     "File.path": "str of 1 to 255",
     "Packet.mac": "bin of 16",
 }
-"""Fields whose code checks more than their type says."""
+"""Type descriptions for the fields whose constraints go beyond their type annotations."""
 
 
 def describe(kind: types.Type) -> str:
-    """A type with its bounds: `array, at most 64, of str of 0 to 128`."""
+    """Describe a type with its bounds, for example `array, at most 64, of str of 0 to 128`."""
     match kind:
         case types.BoolType():
             return "bool"
@@ -38,7 +38,7 @@ def describe(kind: types.Type) -> str:
 
 
 def _value(kind: types.Type) -> str:
-    """A single text, number or choice."""
+    """Describe a scalar type: a string, bytes, a number, an enum or a literal."""
     match kind:
         case types.StrType():
             return _sized("str", kind)
@@ -61,7 +61,11 @@ def _value(kind: types.Type) -> str:
 
 
 def number(value: Any) -> str:
-    """1,048,576; from 2^40 on a power of two, and of floats from 10^9 on one of ten."""
+    """Format a bound as the specification does, normally with thousands separators.
+
+    Powers of two from 2^40 up are written as `2^n` (or `2^n - 1`), and floats that are powers of
+    ten from 10^9 up as `10^n`.
+    """
     if isinstance(value, int) and value >= 1 << 40:
         for bits in range(40, 64):
             if value == 1 << bits:
@@ -80,7 +84,8 @@ def _alternatives(texts: list[str]) -> str:
 
 
 def _sized(noun: str, kind: types.StrType | types.BytesType) -> str:
-    low, high = kind.min_length or 0, kind.max_length
+    low = kind.min_length or 0
+    high = kind.max_length
     if high is None:
         return noun
     return f"{noun} of {number(high)}" if low == high else f"{noun} of {low} to {number(high)}"
@@ -91,7 +96,8 @@ def _range(noun: str, low: Any, high: Any) -> str:
 
 
 def _count(kind: types.VarTupleType) -> str:
-    low, high = kind.min_length or 0, kind.max_length
+    low = kind.min_length or 0
+    high = kind.max_length
     if low == high and low:
         return f", {low},"
     if low:

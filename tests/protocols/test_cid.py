@@ -1,4 +1,4 @@
-"""A blob's CID agrees with the CID specification and with py-cid."""
+"""Tests that blob CIDs agree with the CID specification and with the py-cid library."""
 
 from __future__ import annotations
 
@@ -13,6 +13,7 @@ from protocols.cid import Hasher, check, cid_of
 from protocols.errors import InputError, ProtocolError
 
 HELLO = "bafkreifzjut3te2nhyekklss27nh3k72ysco7y32koao5eei66wof36n5e"
+"""The known CID of the bytes "hello world"."""
 
 
 @pytest.mark.parametrize(
@@ -52,7 +53,7 @@ def test_pieces_hash_like_the_whole(pieces: list[bytes]) -> None:
         HELLO + "a",
         HELLO + "\n",
         HELLO.upper(),
-        HELLO[:-1] + "b",  # a second spelling of a digest: its spare bits are not zero
+        HELLO[:-1] + "b",  # Not canonical: the padding bits are not zero.
         "z" + HELLO[1:],
         HELLO[:20] + "1" + HELLO[21:],
         HELLO[:20] + "/" + HELLO[21:],

@@ -1,3 +1,5 @@
+"""Tests that frames are decoded the same way however the byte stream is split."""
+
 from __future__ import annotations
 
 from itertools import pairwise
@@ -13,13 +15,15 @@ payloads = st.lists(st.binary(min_size=1, max_size=300), max_size=20)
 
 
 def cut(data: bytes, positions: list[int]) -> list[bytes]:
-    """The same bytes in pieces, cut at these positions."""
+    """Split `data` into pieces at the given positions, which wrap around at its length."""
     ends = sorted({i % (len(data) + 1) for i in positions} | {0, len(data)})
     return [data[a:b] for a, b in pairwise(ends)]
 
 
 def decode(chunks: list[bytes]) -> tuple[list[bytes], str]:
-    decoder, frames = FrameDecoder(), []
+    """Feed chunks to a new decoder, and return its frames with "ok" or the error code."""
+    decoder = FrameDecoder()
+    frames = []
     try:
         for chunk in chunks:
             frames += decoder.feed(chunk)

@@ -1,4 +1,7 @@
-"""Every message survives the wire; any other data raises a ProtocolError with a code."""
+"""Tests that messages round-trip through their codecs, and that invalid data is rejected.
+
+A decoder may raise only `ProtocolError`, with the right code.
+"""
 
 from __future__ import annotations
 
@@ -27,21 +30,28 @@ CODECS: dict[str, tuple[Codec[Any], Any]] = {
     "job stream": (protocols.JOB_STREAM, protocols.JobStreamMessage),
     "blob stream": (protocols.BLOB_STREAM, protocols.BlobStreamMessage),
 }
+"""The codecs under test, each with the union of its message types, by name."""
+
 MESSAGES = [
     (name, kind)
     for name, (_, union) in CODECS.items()
     for kind in getattr(union, "__args__", (union,))
 ]
+"""Every message type under test, paired with the name of its codec."""
+
 FIELDS = [
     (name, kind, field)
     for name, kind in MESSAGES
     for field in inspect.type_info(kind).fields  # type: ignore[union-attr]
 ]
+"""Every field of every message under test, as (codec name, message type, field)."""
+
 INT_MAX = (1 << 64) - 1
+"""The largest integer that msgpack can encode."""
 
 
 def values(info: inspect.Type) -> st.SearchStrategy[Any]:  # noqa: C901 - a table of types
-    """Any value of a type, as its annotations bound it."""
+    """Return a Hypothesis strategy for any value of a type within its annotated bounds."""
     match info:
         case inspect.IntType(ge=ge, gt=gt, le=le, lt=lt):
             low = ge if ge is not None else (gt + 1 if gt is not None else 0)
@@ -76,6 +86,7 @@ def values(info: inspect.Type) -> st.SearchStrategy[Any]:  # noqa: C901 - a tabl
 
 
 def code_of(codec: Codec[Any], data: bytes) -> str:
+    """Decode `data`, and return "ok" or the code of the resulting `ProtocolError`."""
     try:
         codec.decode(data)
     except ProtocolError as error:
@@ -84,7 +95,7 @@ def code_of(codec: Codec[Any], data: bytes) -> str:
 
 
 def example(kind: type) -> Any:
-    """One plain message of a kind: the same each time."""
+    """Return a minimal valid message of the given type, which is the same on every call."""
     fields = inspect.type_info(kind).fields  # type: ignore[union-attr]
     return kind(**{field.name: _plain(field.type) for field in fields})
 
@@ -117,7 +128,7 @@ def _plain(info: inspect.Type) -> Any:
 
 
 def too_much(info: inspect.Type) -> Any:
-    """The smallest value beyond the upper bound; None when there is no bound."""
+    """Return a value that exceeds a type's upper bound, or None if the type has no bound."""
     match info:
         case inspect.IntType(le=le, lt=lt):
             return le + 1 if le is not None else lt
@@ -235,6 +246,7 @@ def test_decode_raises_protocol_errors_alone(
 
 
 def genuine(author: NodeId, message: bytes, signature: bytes) -> bool:
+    """Verify the tests' fake signature, which is the last eight bytes of the message."""
     return signature == message[-8:]
 
 
@@ -250,6 +262,7 @@ def test_statement_survives_its_record() -> None:
 
 
 NO_SPEEDS = [0.0, 5e-324, -1.0, float("nan"), float("inf")]
+"""Invalid node speeds, by which a run time cannot safely be divided."""
 
 
 @pytest.mark.parametrize("speed", NO_SPEEDS)

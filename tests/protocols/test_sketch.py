@@ -1,4 +1,4 @@
-"""Sketches estimate the distance of arrays, compared here with the exact distance."""
+"""Tests that sketches estimate the true distance between arrays and detect other differences."""
 
 from __future__ import annotations
 
@@ -16,8 +16,9 @@ from tests.protocols.test_spec_vectors import VECTORS, plain
 
 
 def same(first: dict[str, Any], second: dict[str, Any], tolerance: float = 1e-5) -> bool:
-    """Whether two results agree, by the sketches that their nodes make."""
-    left, right = sketch_of(first), sketch_of(second)
+    """Return whether two model outputs agree within `tolerance`, judging by their sketches."""
+    left = sketch_of(first)
+    right = sketch_of(second)
     assert left is not None and right is not None
     return alike(left, right, tolerance)
 
@@ -38,9 +39,9 @@ def test_the_distance_of_arrays_is_estimated_within_a_factor_of_two(
 def test_one_upset_number_among_a_million_is_detected() -> None:
     values = np.random.default_rng(1).normal(size=1_000_000).astype(np.float32)
     other = values.copy()
-    other[123_456] *= 2.0**7  # a bit of its exponent
+    other[123_456] *= 2.0**7  # Simulate a bit flip in the exponent.
     assert not same({"y": values}, {"y": other})
-    last = np.nextafter(values, np.float32(9))  # the last digit of every one
+    last = np.nextafter(values, np.float32(9))  # Change the last digit of every value.
     assert same({"y": values}, {"y": last})
     assert not same({"y": values}, {"y": last}, 0.0)
 

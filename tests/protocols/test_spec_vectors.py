@@ -1,4 +1,7 @@
-"""docs/reference/protocol.md holds what the code does: vectors, tables, constants and codes."""
+"""Checks the vectors, field tables, constants and codes of the protocol page against the code.
+
+The page is docs/reference/protocol.md.
+"""
 
 from __future__ import annotations
 
@@ -34,7 +37,11 @@ from protocols.types import NodeId
 from tests.docs.markdown_tables import constant
 
 ROOT = Path(__file__).parents[2]
+"""The root directory of the repository."""
+
 SPEC = (ROOT / "docs" / "reference" / "protocol.md").read_text(encoding="utf-8")
+"""The Markdown text of the protocol specification."""
+
 CODECS = (
     *(
         protocols.LINK,
@@ -47,13 +54,25 @@ CODECS = (
     ),
     *(protocols.JOB_STREAM, protocols.BLOB_STREAM, stream.STREAM, serve.SERVE),
 )
+"""The codecs of all channels that the specification describes."""
+
 UNITS = {"ms": 10**6, "s": 10**9}
+"""Nanoseconds in each unit of time that the specification's table of constants uses."""
 
 VECTOR = re.compile(r"### vector: (.+)\n\n```json\n(.+)\n```\n\n```hex\n([0-9a-f\n]+)```")
+"""Pattern of a test vector in the specification, which captures its name, JSON and hex."""
+
 VECTORS = {name: (json.loads(text), _hex) for name, text, _hex in VECTOR.findall(SPEC)}
+"""The specification's test vectors by name, each as its parsed JSON and its hex text."""
+
 OPERATORS = re.findall(r"signature by the operator:\n\n```hex\n([0-9a-f\n]+)```", SPEC)
+"""The operator's signatures on the certificate and revocation vectors, as hex text."""
+
 SIGNATURES = re.compile(r"Its signature:\n\n```hex\n([0-9a-f\n]+)```").findall(SPEC)
+"""The signatures on the specification's statement vectors, in order, as hex text."""
+
 KEYS = re.findall(r"\| `([0-9a-f]{64})` \| `(12D3\w+)` \|", SPEC)
+"""The specification's two test keys, each as (seed in hex, node id)."""
 
 
 def data_of(text: str) -> bytes:
@@ -61,7 +80,9 @@ def data_of(text: str) -> bytes:
 
 
 def plain(value: Any) -> Any:
-    """JSON of the specification as what msgpack carries: {"hex": ...} stands for bytes."""
+    """Convert a vector's JSON to the value that msgpack carries, turning {"hex": ...}
+    into bytes.
+    """
     if isinstance(value, dict):
         if value.keys() == {"hex"}:
             return bytes.fromhex(value["hex"])
@@ -70,7 +91,7 @@ def plain(value: Any) -> Any:
 
 
 def kinds() -> dict[str, Any]:
-    """Every message by its tag."""
+    """Return every message type, keyed by its wire tag."""
     messages = (
         *(
             protocols.JobMessage,
@@ -88,7 +109,7 @@ def kinds() -> dict[str, Any]:
 
 @cache
 def structs() -> dict[str, Any]:
-    """Every message with the records inside it, also those that are encoded as bytes."""
+    """Return all message types and nested structs by name, including those embedded as bytes."""
     waiting = [*kinds().values(), record.Statement, Certificate, receipt.WorkReceipt]
     known: dict[str, Any] = {}
     while waiting:
@@ -100,7 +121,7 @@ def structs() -> dict[str, Any]:
 
 
 def _records(kind: Any) -> Iterator[Any]:
-    """The records that a type names."""
+    """Yield the struct types that a field's type refers to, looking inside unions and tuples."""
     match kind:
         case StructType(cls=record_type):
             yield record_type
@@ -156,7 +177,7 @@ def test_statements_are_signed_by_the_first_key() -> None:
         assert record.sign(statement, me.sign) == record.Record(data, data_of(text))
         assert isinstance(statement, Statement)
         record.verify(record.Record(data, data_of(text)), statement, verify)
-        assert not verify(me.node_id, data, data_of(text))  # without the domain
+        assert not verify(me.node_id, data, data_of(text))  # The domain prefix is missing.
 
 
 def test_a_result_comes_with_a_receipt_of_the_first_key() -> None:
@@ -165,7 +186,7 @@ def test_a_result_comes_with_a_receipt_of_the_first_key() -> None:
     assert work.node == KEYS[0][1]
     assert f"`{receipt.DOMAIN.hex()}`" in SPEC
     assert receipt.is_genuine(signed, work, verify)
-    assert not verify(work.node, signed.receipt, signed.signature)  # without the domain
+    assert not verify(work.node, signed.receipt, signed.signature)  # The domain prefix is missing.
 
 
 def test_a_packet_is_of_the_first_key_to_the_second() -> None:
@@ -218,7 +239,7 @@ def test_table_has_the_fields_in_order_with_their_types(name: str) -> None:
 
 
 def test_every_constant_and_record_in_the_text_is_documented() -> None:
-    """A constant or a record that the text names has its row or its table."""
+    """Every constant that the page mentions has a row, and every struct has a field table."""
     constants = set(re.findall(r"`([A-Z]+(?:_[A-Z]+)+)`", SPEC))
     assert sorted(constants - {name for name, *_ in CONSTANTS}) == []
     records = set(re.findall(r"`((?:[A-Z][a-z]+)+)`", SPEC))
@@ -243,6 +264,7 @@ def test_protocol_id_and_version() -> None:
 
 
 CONSTANTS = re.findall(r"^\| `([A-Z_]+)` \| ([\d,]+)(?: (ms|s))? \|.*\| `([\w.]+)` \|$", SPEC, re.M)
+"""The rows of the specification's tables of constants, as (name, value, unit, package)."""
 
 
 @pytest.mark.parametrize(("name", "value", "unit", "package"), CONSTANTS)
@@ -252,7 +274,7 @@ def test_constant_is_as_in_the_code(name: str, value: str, unit: str, package: s
 
 
 def codes_in_use() -> set[str]:
-    """Codes that the code puts on the wire or closes links with."""
+    """Scan the source for the error codes that are sent to peers or used to close links."""
     calls = {"ProtocolError": 0, "_give_up": 1, "Refused": 2, "_unfetched": 2, "_fail": 1}
     calls |= {"MeshError": 0, "InputError": 0, "NotFound": 0, "Failure": 0}
     codes: set[str] = set()
@@ -289,9 +311,6 @@ def _is_code(value: object) -> bool:
 def test_every_code_is_explained() -> None:
     explained = set(re.findall(r"^\| `([a-z-]+)` \| .+ \| .+ \|$", SPEC, re.M))
     assert len(codes_in_use()) > 20
-    for_owners = {
-        "ambiguous-job",
-        "not-running",
-        "not-leading",
-    }  # a client names jobs whole, and cancels none
+    # A libp2p client never gets these codes: it must give full job ids and cannot cancel jobs.
+    for_owners = {"ambiguous-job", "not-running", "not-leading"}
     assert sorted(codes_in_use() - explained - for_owners) == []
