@@ -78,9 +78,7 @@ class CoverageTimes:
         return spans[place][1] if place >= 0 and at < spans[place][1] else None
 
     def after(self, site: int, at: Instant) -> Instant | None:
-        """Return when a site next enters the region after `at`, or None if no entry is
-        predicted.
-        """
+        """Return when a site next enters the region after `at`, or None if it does not."""
         return next((begin for begin, _ in self.by_site.get(site, ()) if begin > at), None)
 
     def stays(self) -> list[CoverageInterval]:

@@ -24,9 +24,7 @@ from protocols.types import SECOND, Instant
 
 @dataclass(frozen=True, slots=True, eq=False)
 class LinkGeometry:
-    """The positions and velocities of all sites at one instant, with the policy that
-    limits links.
-    """
+    """The positions and velocities of all sites at one instant, together with the link policy."""
 
     sky: Sky
     policy: LinkPolicy

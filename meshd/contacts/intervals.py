@@ -54,9 +54,7 @@ Elements that are a week old no longer give usable predictions, so a larger marg
 
 
 class Intervals(NamedTuple):
-    """Half-open time intervals [begin, finish) of site pairs, as columns sorted by (pair,
-    begin).
-    """
+    """Time intervals [begin, finish) of site pairs, as columns sorted by (pair, begin)."""
 
     pair: IntArray
     """The pair that each interval belongs to: a row in a table of pairs, or a key `a * n + b`."""
@@ -91,9 +89,7 @@ def intersect(left: Intervals, right: Intervals) -> Intervals:
 
 
 def merge_adjacent(pieces: Intervals) -> Intervals:
-    """Merge each pair's intervals that follow each other without a gap. The input must be
-    sorted.
-    """
+    """Merge each pair's intervals that follow each other without a gap. Input must be sorted."""
     pair, begin, finish = pieces
     first = np.ones(pair.size, dtype=bool)
     first[1:] = (pair[1:] != pair[:-1]) | (begin[1:] != finish[:-1])

@@ -21,9 +21,7 @@ INCLINATION_GAP = math.radians(0.02)
 """Gap between sorted inclinations, in radians, above which satellites are in different shells."""
 
 NODE_GAP = math.radians(0.9)
-"""Gap between sorted ascending nodes, in radians, above which satellites are in different
-planes.
-"""
+"""Gap between sorted ascending nodes, in radians, above which a new orbital plane starts."""
 
 ALTITUDE_GAP_KM = 6.0
 """Gap between sorted altitudes above which satellites are in different shells."""
@@ -76,9 +74,7 @@ class CatalogStructure:
 
 
 def structure_of(mean: MeanElements) -> CatalogStructure:
-    """Detect the shells and planes of a catalogue. Shells are sorted by inclination, then
-    altitude.
-    """
+    """Detect the shells and planes of a catalogue, ordering shells by inclination and altitude."""
     count = mean.altitude_km.size
     shell = np.full(count, -1)
     plane = np.full(count, -1)

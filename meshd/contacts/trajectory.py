@@ -80,9 +80,7 @@ class Trajectory:
         return self._states.moved
 
     def base_states(self) -> Pair:
-        """Return the positions and velocities of all sites, ignoring the replacements in
-        `moved`.
-        """
+        """Return the positions and velocities of all sites, without the changes in `moved`."""
         return self._states.base
 
     def ground_steps_km(self) -> FloatArray:
@@ -171,9 +169,7 @@ class Trajectory:
         return _hermite(u, self._ends(k[0], slice(None)))
 
     def site_positions_km(self, sites: Any, instants: IntArray) -> FloatArray:
-        """Return the position of each `sites[i]` at `instants[i]` in km, of shape
-        (len(sites), 3).
-        """
+        """Return the position in km of each `sites[i]` at `instants[i]`, as an (m, 3) array."""
         k, u = self._locate(instants)
         return _hermite(u[:, None], self._ends(k, sites))
 
@@ -264,9 +260,7 @@ def trajectory_of(first: Instant, step_ns: Duration, states: Pair) -> Trajectory
 
 
 class _PackedRows:
-    """A NumPy table of spline coefficients that is read like a list of rows but uses less
-    memory.
-    """
+    """A compact NumPy table of spline coefficients that can be read like a list of rows."""
 
     def __init__(self, table: FloatArray) -> None:
         self._table = table

@@ -1,8 +1,9 @@
-"""Searches and geometry over arrays of numbers, compiled to machine code.
+"""Graph searches and orbital geometry over NumPy arrays, compiled to machine code by Numba.
 
-A kernel is a plain function of NumPy arrays and numbers that Numba compiles once and caches on
-disk. Floating point stays as written (no fastmath), so that all processors decide alike. Start with
-`graph.py`, the contact plan as arrays, and `shortest_path.py`, the simplest search over it.
+A kernel is a plain function of arrays and numbers that is compiled once and cached on disk.
+Fastmath is off, so floating-point operations run exactly as written and all CPUs reach the same
+decisions. Start with `graph.py`, which represents the contact plan as arrays, and
+`shortest_path.py`, the simplest search over it. A site is a satellite or a ground station.
 """
 
 from __future__ import annotations
@@ -17,45 +18,52 @@ from typing import Any, TypeVar, cast
 F = TypeVar("F", bound=Callable[..., Any])
 
 _KERNELS: dict[str, Kernel] = {}
+"""Every kernel that has been defined so far, by its name `module.function`."""
 
 
 def kernel(function: F) -> F:
-    """Compile at the first call, cache the machine code on disk, and run without Python's lock.
+    """Decorate a function to be compiled at its first call, cached on disk and run without the GIL.
 
-    A kernel returns numbers and arrays, a tuple of them, or one NamedTuple of them, never a tuple
-    that holds a NamedTuple: making one calls Python, where Ctrl-C may raise, and Numba checks for
-    that failure only if it is the result itself. The process would crash.
+    A kernel may return numbers, arrays, a tuple of them or one NamedTuple of them. It must never
+    return a tuple that contains a NamedTuple. Creating a NamedTuple calls into Python, where Ctrl-C
+    can raise an exception, and Numba checks for that only in the outermost result. The process
+    would crash.
     """
     return _compiled(function)
 
 
 def inner(function: F) -> F:
-    """A kernel that neither makes nor returns arrays: for the steps of a search.
+    """Decorate a function as a kernel without reference counting, for use in hot loops.
 
-    It does not count references. Numba does at each call, once up and once down an array, with
-    atomic instructions: 20 cycles each, as much as a whole step.
+    The function must neither allocate nor return arrays. Numba otherwise increments and decrements
+    each array's reference count at every call, with atomic instructions of 20 cycles each, which
+    costs as much as a whole search step.
     """
     return _compiled(function, _nrt=False)
 
 
 def part(function: F) -> F:
-    """A small inner kernel, inlined into each caller."""
+    """Decorate a small function as an `inner` kernel that is always inlined into its callers."""
     return _compiled(function, _nrt=False, forceinline=True)
 
 
 def all_kernels() -> dict[str, Any]:
-    """Numba's dispatcher of each kernel, by `module.function`."""
+    """Import all kernel modules, and return each kernel's Numba dispatcher by `module.function`."""
     for module in pkgutil.iter_modules(__path__, f"{__name__}."):
         import_module(module.name)
     return {name: each.dispatcher for name, each in _KERNELS.items()}
 
 
 def is_numba_loaded() -> bool:
+    """Return whether a kernel has been used in this process, which imports Numba."""
     return f"{__name__}.jit" in sys.modules
 
 
 class Kernel:
-    """Stands for Numba's dispatcher, also in other kernels, and makes it when first used."""
+    """A lazy proxy for a kernel's Numba dispatcher, so that Numba is imported only at first use.
+
+    It can be called both from Python and from other kernels.
+    """
 
     def __init__(self, function: Callable[..., Any], options: dict[str, bool]) -> None:
         self.name = f"{function.__module__.rpartition('.')[2]}.{function.__name__}"

@@ -1,6 +1,6 @@
-"""The earliest arrival at one site by A*, which settles few sites beside the path.
+"""A* search for the earliest arrival at one target, which visits few sites off the best path.
 
-Its answer is that of `earliest_arrival.py`, ties included.
+It finds the same path as the search to all sites in `earliest_arrival.py`, even in case of ties.
 """
 
 from __future__ import annotations
@@ -27,15 +27,22 @@ from meshd.kernels.light_time import spot_at
 BoolArray: TypeAlias = NDArray[np.bool_]
 
 _SITE = np.int64(1 << 24)
-"""More sites than a plan has; and 2^39 ns, 9 minutes, are more than a tick."""
+"""Multiplier that packs an arrival time and a site index into one 64-bit heap tiebreaker.
+
+It exceeds the number of sites in any plan. The remaining 39 bits hold up to 9 minutes in
+nanoseconds, which is longer than the time span of a search.
+"""
 
 
 class Frontier(NamedTuple):
-    """Open sites, and by site the least time that is left to the target."""
+    """The open set of an A* search, together with its heuristic."""
 
     heap: Heap
+    """The queued sites, ordered by their estimated arrival time at the target."""
     waiting: BoolArray
+    """Whether each site still has to be expanded. Other entries in the heap are stale."""
     left: IntArray
+    """The heuristic: a lower bound in ns on the time from each site to the target."""
 
 
 @kernel
@@ -46,12 +53,19 @@ def a_star_search(
     left: IntArray,
     end: int,
 ) -> ArrivalLabels:
-    """The earliest arrivals along the paths to the target of a query; no standing links.
+    """Find the earliest arrival at a query's target by A*, using contacts but no standing links.
 
-    `left` is by site the least time that remains to the target: no step lowers it by more than the
-    step takes. Of steps that arrive together in as few hops, the one from the site that a search to
-    all sites settles first wins. Arrivals at `end` or later are ignored. The target's arrival is
-    FAR if it is not reached before; those of other sites may not be the earliest.
+    Among paths with the same arrival time and hop count, the winner is the one whose predecessor
+    `arrival_search` would settle first.
+
+    Args:
+        left: A lower bound in ns on the time from each site to the target, of shape (sites,). It
+            must be consistent: no hop may lower it by more than the hop takes.
+        end: The instant at or after which arrivals are ignored.
+
+    Returns:
+        The labels of all sites. The target's arrival is `FAR` if it cannot be reached before `end`.
+            The arrivals at sites off its path need not be the earliest.
     """
     sites = graph.station.size
     labels = ArrivalLabels(
@@ -77,7 +91,7 @@ def _search(
     bounds: tuple[Frontier, int],
     labels: ArrivalLabels,
 ) -> None:
-    """Fill in the labels; `bounds` are the queue and the instant before which all must arrive."""
+    """Run the A* main loop to fill in `labels`. `bounds` is (queue, arrival deadline)."""
     (queue, end) = bounds
     source = query.source
     target = query.target
@@ -105,9 +119,9 @@ def _take_contacts(
     labels: ArrivalLabels,
     size: int,
 ) -> int:
-    """Steps to every neighbour on a path that can still be as early as the best.
+    """Relax a site's contacts, skipping those that cannot match the best arrival at the target.
 
-    Returns the size of the queue.
+    `at` is (site, best arrival so far), and `size` is the heap's size. Returns the new heap size.
     """
     (site, best) = at
     left = queue.left
@@ -149,7 +163,11 @@ def _take_contacts(
 
 @inner
 def _is_better(labels: ArrivalLabels, to: int, step: SearchStep) -> bool:
-    """Whether a step that is no later than the known one is better."""
+    """Return whether a hop that arrives no later than the label of site `to` should replace it.
+
+    The earlier arrival wins, then fewer hops, then the predecessor with the lower (arrival, hops,
+    index).
+    """
     if step.arrive < labels.when[to] or step.hops != labels.hops[to]:
         return bool(step.arrive < labels.when[to] or step.hops < labels.hops[to])
     rival = labels.before[to]

@@ -1,8 +1,9 @@
-"""Keeps the machine code of kernels on disk, for the next process.
+"""An on-disk cache of the kernels' machine code, so that later processes need not compile them.
 
-Numba's own cache does not serve: it raises at import where nothing can be written, reads no
-read-only folder, and keeps a caller's old code after its callee in another file has changed. Here
-a folder is named by all that the code depends on, and has one file for each kernel and signature.
+Numba's own cache is unsuitable. It raises an error at import if no directory is writable, cannot
+read from a read-only directory, and keeps a caller's stale code after a callee in another file has
+changed. This cache names its directory after a hash of everything that the code depends on, and
+stores one file per kernel and signature.
 """
 
 from __future__ import annotations
@@ -24,10 +25,15 @@ from numba.core.caching import NullCache
 from numba.misc import appdirs
 
 _SOURCES = Path(__file__).parent
-_COMPLETE = "complete"
-_SUFFIX = ".code"
+"""The directory of the kernels' source files, whose contents are part of the cache key."""
 
-# Numba has no types for these.
+_COMPLETE = "complete"
+"""Name of the marker file that indicates that a cache directory holds all kernels."""
+
+_SUFFIX = ".code"
+"""File name extension of a kernel's cached machine code."""
+
+# Numba has no type annotations for these names.
 _config: Any = numba.config
 _dumps: Any = serialize.dumps
 _rebuild: Any = compiler.CompileResult._rebuild
@@ -35,7 +41,10 @@ _user_cache: Any = appdirs.user_cache_dir
 
 
 class KernelCache(NullCache):
-    """The cache of one kernel, as Numba's dispatcher calls it. A fault of the disk is a miss."""
+    """The on-disk cache of one kernel, implementing Numba's cache interface.
+
+    A disk error or a corrupt file counts as a cache miss.
+    """
 
     def __init__(self, name: str) -> None:
         self._name = name
@@ -45,7 +54,7 @@ class KernelCache(NullCache):
         if folder is None:
             return None
         try:
-            data = zlib.decompress(self._file(folder, sig).read_bytes())  # checks a checksum
+            data = zlib.decompress(self._file(folder, sig).read_bytes())  # verifies the checksum
         except (OSError, zlib.error):
             return None
         target_context.refresh()
@@ -67,34 +76,41 @@ class KernelCache(NullCache):
 
 @cache
 def cache_folder() -> Path | None:
-    """The first folder that has all kernels, else the first that can be written, else None."""
+    """Return the first cache directory that holds all kernels, or else the first writable one.
+
+    Returns None if there is neither.
+    """
     name = _fingerprint()
     folders = [root / name for root in cache_roots()]
     return next(filter(_is_complete, folders), None) or next(filter(_can_write, folders), None)
 
 
 def cache_roots() -> list[Path]:
-    """Where a cache may be: in NUMBA_CACHE_DIR, beside the sources, in the user's cache folder."""
+    """Return the directories that may hold the kernel cache, in order of preference.
+
+    They are `NUMBA_CACHE_DIR` if it is set, `__pycache__` beside the sources, and the user's cache
+    directory.
+    """
     chosen = [Path(_config.CACHE_DIR).absolute()] if _config.CACHE_DIR else []
-    users = Path(_user_cache("meshd"), "kernels")  # begins with ~ for a user without a home
+    users = Path(_user_cache("meshd"), "kernels")  # starts with ~ if the user has no home
     return [*chosen, _SOURCES / "__pycache__", *([users] if users.is_absolute() else [])]
 
 
 def cached_kernels() -> set[str]:
-    """The names of kernels that have code on disk."""
+    """Return the names of the kernels whose machine code is cached on disk."""
     folder = cache_folder()
     files = folder.glob(f"*{_SUFFIX}") if folder else ()
     return {file.name.rpartition("-")[0] for file in files}
 
 
 def is_warm() -> bool:
-    """Whether all kernels are on disk, as their sources are now and for this processor."""
+    """Return whether all kernels are cached on disk for the current sources and this CPU."""
     folder = cache_folder()
     return folder is not None and _is_complete(folder)
 
 
 def mark_warm() -> None:
-    """Record that all kernels are on disk."""
+    """Write the marker file that indicates that all kernels are cached on disk."""
     if folder := cache_folder():
         with suppress(OSError):
             (folder / _COMPLETE).touch()
@@ -103,7 +119,7 @@ def mark_warm() -> None:
 def _is_complete(folder: Path) -> bool:
     try:
         return (folder / _COMPLETE).exists()
-    except OSError:  # another user's
+    except OSError:  # the directory belongs to another user
         return False
 
 
@@ -117,10 +133,13 @@ def _can_write(folder: Path) -> bool:
 
 
 def _fingerprint() -> str:
-    """Of the sources, the compiler and the processor: machines may share a disk or an image."""
+    """Return the cache key: a hash of the kernel sources, the compiler and the CPU.
+
+    The CPU is included because different machines may share a disk or an image.
+    """
     sources = [path.read_bytes() for path in sorted(_SOURCES.glob("*.py"))]
     processor = [binding.get_process_triple(), binding.get_host_cpu_name()]
-    with suppress(RuntimeError):  # LLVM does not know them on every system
+    with suppress(RuntimeError):  # LLVM cannot detect CPU features on every system
         processor.append(binding.get_host_cpu_features().flatten())
     settings = (_config.CPU_NAME, _config.CPU_FEATURES, _config.ENABLE_AVX, _config.BOUNDSCHECK)
     versions = (numba.__version__, sys.implementation.cache_tag)

@@ -1,6 +1,9 @@
-"""Where margins change sign: scanned from knot to knot, then bisected to a microsecond.
+"""Root finding for the instants at which contacts start and end, called edges.
 
-Between samples of one sign a peak or a dip is searched for: so short passes count too.
+A link is possible while its margin (see `visibility.py`) is non-negative. The margin is sampled at
+every knot (sample time) of the trajectory to bracket its sign changes, and each bracket, or span,
+is then bisected to a microsecond. Where samples of equal sign could hide a peak or a dip, a
+golden-section search looks for it, so that contacts and gaps shorter than a step are found too.
 """
 
 from __future__ import annotations
@@ -18,14 +21,24 @@ FloatArray: TypeAlias = NDArray[np.float64]
 IntArray: TypeAlias = NDArray[np.int64]
 ByteArray: TypeAlias = NDArray[np.int8]
 
-_EDGE_NS = 1_000  # a bracket this narrow is an edge, far inside the millisecond promised
+_EDGE_NS = 1_000
+"""Bracket width at which bisection stops, far below the millisecond precision of contact plans."""
+
 _GOLDEN = (math.sqrt(5) - 1) / 2
-_PEAK_STEPS = 40  # 60 s x 0.618^40 = 0.3 us
+"""The factor, about 0.618, by which each step of a golden-section search shrinks its bracket."""
+
+_PEAK_STEPS = 40
+"""Number of golden-section steps. They shrink a 60 s bracket to 60 s * 0.618^40 = 0.3 us."""
+
 _KNOTS_MAX = 1 << 20
+"""Upper bound on the number of samples skipped at once, which keeps the conversion to int safe."""
 
 
 class SitePairs(NamedTuple):
-    """Pairs of sites as columns: a < b, and the kind of each (`visibility.CROSS`...)."""
+    """Pairs of sites as parallel arrays: the indices a < b, and the kind of link between them.
+
+    `kind` is `IN_PLANE`, `CROSS` or `GROUND`, from `visibility.py`.
+    """
 
     a: IntArray
     b: IntArray
@@ -33,23 +46,31 @@ class SitePairs(NamedTuple):
 
 
 class ContactEdges(NamedTuple):
-    """Changes of sign, in order of the search: pair, last instant before, first after, direction.
+    """The instants at which links become possible or impossible, in the order they were found.
 
-    `open_first` and `open_last` have for each pair whether it is open at the ends of the scene.
+    The first four arrays have one entry per change, and the last two have one entry per pair of
+    sites.
     """
 
     pair: IntArray
+    """The index of the pair whose visibility changes."""
     low: IntArray
+    """The last instant known to be before the change."""
     high: IntArray
+    """The first instant known to be after the change."""
     rising: ByteArray
+    """1 if the link becomes possible, and 0 if it becomes impossible."""
     open_first: ByteArray
+    """Whether each pair can link at the first sample time of the scene."""
     open_last: ByteArray
+    """Whether each pair can link at the last sample time of the scene."""
 
 
 @inner
 def _margin(
     scene: Scene, limits: LinkConstraints, site_pairs: SitePairs, pair: int, at: int
 ) -> float:
+    """Return the link margin of the pair with index `pair` at the instant `at`."""
     k = (at - scene.first) // scene.step_ns
     u = (at - scene.first - k * scene.step_ns) / scene.step_ns
     if k == scene.positions.shape[0] - 1:
@@ -72,7 +93,7 @@ def _peak(
     span: tuple[int, int],
     sign: float,
 ) -> int:
-    """Golden-section search for the highest `sign * margin` of a pair in a span."""
+    """Return the instant in `span` at which `sign * margin` peaks, by golden-section search."""
     low, high = span
     for _ in range(_PEAK_STEPS):
         step = int((high - low) * _GOLDEN)
@@ -95,7 +116,7 @@ def _narrow(
     span: tuple[int, int],
     rising: bool,
 ) -> tuple[int, int]:
-    """Halve a span in which the margin changes sign once, until it is an edge."""
+    """Bisect a time span in which a pair's margin changes sign once, down to `_EDGE_NS`."""
     low, high = span
     while high - low > _EDGE_NS:
         middle = (low + high) // 2
@@ -108,22 +129,35 @@ def _narrow(
 
 @inner
 def _bends(before: float, at: float, after: float) -> bool:
-    """Whether a margin could reach 0 beside a sample below it (`sign * margin` is given)."""
+    """Return whether a function could reach 0 near the middle one of three consecutive samples.
+
+    The middle sample must be a negative local maximum. To look for a dip, pass negated samples.
+    """
     if not (at < 0.0 and at >= before and at >= after):
         return False
-    # It can rise no further in half a step than it fell in the steps around.
+    # Within half a step, the margin cannot rise by more than it changed in an adjacent step.
     return at + max(at - before, at - after) >= 0.0 and before > -math.inf and after > -math.inf
 
 
 @part
 def _none() -> int:
-    """Zero spans. With a literal zero Numba would compile the functions that count them twice."""
+    """Return 0 as an int64, for use as the initial row count.
+
+    A literal 0 has a type of its own in Numba, so functions that receive it would be compiled
+    twice.
+    """
     return int(np.int64(0))
 
 
 @kernel
 def laser_edge_spans(scene: Scene, limits: LinkConstraints, site_pairs: SitePairs) -> IntArray:
-    """The spans of lasers, knot after knot: so the states of a knot stay in the cache."""
+    """Bracket every instant at which a laser link becomes possible or impossible.
+
+    The outer loop runs over sample times, so that the positions at each stay in the CPU cache.
+
+    Returns:
+        An array of shape (brackets, 4), with rows (pair index, start ns, end ns, 1 if rising).
+    """
     pairs = site_pairs.a.size
     count = _none()
     spans = np.empty((4 * pairs, 4), np.int64)
@@ -136,7 +170,11 @@ def laser_edge_spans(scene: Scene, limits: LinkConstraints, site_pairs: SitePair
 
 @kernel
 def ground_edge_spans(scene: Scene, limits: LinkConstraints, site_pairs: SitePairs) -> IntArray:
-    """The spans of satellites over stations, pair by pair."""
+    """Bracket every instant at which a satellite rises or sets at a station, one pair at a time.
+
+    Returns:
+        An array of shape (brackets, 4), with rows (pair index, start ns, end ns, 1 if rising).
+    """
     knots = scene.positions.shape[0]
     count = _none()
     spans = np.empty((1024 + 2 * knots, 4), np.int64)
@@ -148,11 +186,11 @@ def ground_edge_spans(scene: Scene, limits: LinkConstraints, site_pairs: SitePai
 
 @kernel
 def _with_room(spans: IntArray, count: int, more: int) -> IntArray:
-    """The same spans, with room for so many more."""
+    """Return `spans`, or a larger copy, with space for `more` rows after the first `count`."""
     if count + more <= spans.shape[0]:
         return spans
     larger = np.empty((2 * spans.shape[0] + more, 4), np.int64)
-    for row in range(count):  # by slices it took Numba 8 s more to compile
+    for row in range(count):  # a slice assignment takes Numba 8 s longer to compile
         for column in range(4):
             larger[row, column] = spans[row, column]
     return larger
@@ -168,7 +206,10 @@ def _scan_knot(
     spans: IntArray,
     count: int,
 ) -> int:
-    """Add the spans that end at a knot; `samples` are the margins at the last three."""
+    """Append the brackets of all laser pairs that end at sample `k`, and return the new row count.
+
+    `samples`, of shape (3, pairs), is a ring buffer of the margins at the last three sample times.
+    """
     for pair in range(site_pairs.a.size):
         now = margin_at(scene, limits, _ends(site_pairs, pair), site_pairs.kind[pair], (k, 0.0))
         samples[k % 3, pair] = now
@@ -186,11 +227,12 @@ def _scan_pair(
     spans: IntArray,
     count: int,
 ) -> int:
-    """Add the spans of one satellite over a station.
+    """Append the brackets of one satellite over one station, and return the new row count.
 
-    While it is far below the horizon knots are skipped, five of six in all: it cannot rise by more
-    than its pace. The last four are not, since a peak is searched for within two steps, and paths
-    bulge a little between knots.
+    Samples are skipped while the satellite is far below the horizon, because it cannot rise by more
+    than `Scene.pace_km` per step. That saves five samples in six. Nothing is skipped within four
+    steps of the horizon, because the peak search spans two steps and paths bulge slightly between
+    samples.
     """
     a, b = _ends(site_pairs, pair)
     station = b - (scene.positions.shape[1] - scene.zeniths.shape[1])
@@ -229,9 +271,11 @@ def _add(
     spans: IntArray,
     count: int,
 ) -> int:
-    """Add the spans of a pair that end at a knot, two at most, by the margins up to there.
+    """Append up to two brackets for one pair at one sample time, and return the new row count.
 
-    Spans, in which a margin changes sign once, are rows (pair, low, high, rising).
+    `where` is (pair index, sample index), and `margins` holds the margins at the last three
+    samples. A bracket is a row (pair, start, end, rising) within which the margin changes sign
+    once.
     """
     (pair, k) = where
     (before, at, now) = margins
@@ -260,7 +304,7 @@ def _note(spans: IntArray, row: int, pair: int, span: tuple[int, int], rising: b
 
 @kernel
 def margins(scene: Scene, limits: LinkConstraints, site_pairs: SitePairs, at: int) -> FloatArray:
-    """The margin of each pair at an instant of the scene."""
+    """Return each pair's link margin at an instant, which is non-negative if a link is possible."""
     values = np.empty(site_pairs.a.size)
     for pair in range(site_pairs.a.size):
         values[pair] = _margin(scene, limits, site_pairs, pair, at)
@@ -271,7 +315,10 @@ def margins(scene: Scene, limits: LinkConstraints, site_pairs: SitePairs, at: in
 def find_edges(
     scene: Scene, limits: LinkConstraints, site_pairs: SitePairs, spans: IntArray
 ) -> ContactEdges:
-    """Every edge of every pair over the scene, one in each of the spans."""
+    """Bisect each bracket in `spans` to find the instant at which a link starts or ends.
+
+    `spans` comes from `laser_edge_spans` or `ground_edge_spans`.
+    """
     n = site_pairs.a.size
     last = scene.positions.shape[0] - 1
     open_first = np.empty(n, dtype=np.int8)

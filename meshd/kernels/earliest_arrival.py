@@ -1,11 +1,17 @@
-"""Earliest arrival over contacts: from one vertex to all, waiting for contacts that are to come.
+"""Earliest-arrival search from one source to all vertices, as in contact graph routing.
 
-A state is a vertex, or vertices + n for the n-th ground station reached over a contact: from there
-only standing links lead on, so it is kept apart from the same station reached otherwise. Open
-states wait in a ring of buckets of 2^shift ns, and much later ones in a heap beside it. No step is
-shorter than a bucket, or the search starts anew with narrower ones: so all states in the current
-bucket are final, in any order. Every contact that leaves enough time is tried: of two of a pair a
-later one can be the quicker, or the first to last long enough.
+This is a time-dependent Dijkstra search, in which a packet may wait for a future contact. Every
+contact with enough time left is tried, because a later contact of the same pair can be faster, or
+can be the first that lasts long enough for the transfer.
+
+The search runs over states. Each vertex is a state, and the n-th ground station has a second state,
+numbered `vertices + n`, for when it is reached over a contact. That state is separate because only
+standing links (permanent links outside the plan) may leave it.
+
+The priority queue is a circular bucket queue (Dial's algorithm) with buckets 2^shift ns wide, plus
+a heap for states beyond the last bucket. If a hop turns out to be shorter than a bucket, the search
+restarts with narrower buckets. All states in the current bucket are therefore final and can be
+expanded in any order.
 """
 
 from __future__ import annotations
@@ -22,71 +28,98 @@ from meshd.kernels.prefetch import FAR_APART, fetch
 from protocols.types import SECOND
 
 NOBODY = -1
-"""The target of a search to all."""
+"""The `ArrivalQuery.target` that requests a search to all vertices."""
 
 RING = 32
-"""Buckets: a power of two. Few, so that they stay in the cache; long steps go to the heap."""
+"""Number of buckets in the circular queue of the earliest-arrival search. Must be a power of two.
+
+It is small so that the buckets stay in the CPU cache. Later arrivals go to an overflow heap.
+"""
 
 _NEAR = RING
+"""Index in `BucketQueue.filled` of the total number of entries in all buckets."""
+
 _LATER = RING + 1
+"""Index in `BucketQueue.filled` of the number of entries in the overflow heap."""
+
 _FULL = RING + 2
+"""Index in `BucketQueue.filled` of the flag that a bucket or the heap ran out of space."""
+
 _SHORT = RING + 3
+"""Index in `BucketQueue.filled` of the duration of a hop that stayed within one bucket, or 0."""
+
 _NOW = RING + 4
+"""Index in `BucketQueue.filled` of the number of the current bucket (its time >> shift)."""
+
 _PAIR = np.int64(1 << 32)
+"""Multiplier that packs a link's two vertices into one key: `lower * _PAIR + higher`."""
 
 
 class ArrivalQuery(NamedTuple):
-    """The source, the earliest departure, the size and the target of a search."""
+    """The parameters of an earliest-arrival search."""
 
     source: int
     start: int
+    """The earliest departure time from the source, in ns."""
     size_bytes: int
+    """Size of the data, which must fit into each contact. 0 ignores transmission time."""
     target: int
+    """The destination vertex, or `NOBODY` to search to all vertices."""
 
 
 class Corrections(NamedTuple):
-    """What differs from the plan, by vertex: the sites of the graph, then others.
+    """The known differences between the actual network and the contact plan, as arrays.
 
-    `dead` are links, lower end * 2^32 + higher end, in order. Standing links are by vertex.
+    Vertices are the sites of the plan, followed by any nodes outside it. `first`, `peer` and
+    `delay_ns` hold the standing links (permanent links outside the plan) in compressed sparse row
+    form: those of vertex v are at `first[v]:first[v + 1]`.
     """
 
     absent: BoolArray
+    """Whether each vertex is unavailable and must not be routed through or to."""
     dead: IntArray
+    """The links that are down, as sorted keys `lower vertex * 2^32 + higher vertex`."""
     first: IntArray
     peer: SiteArray
     delay_ns: IntArray
 
 
 class ArrivalLabels(NamedTuple):
-    """The earliest arrival of every state, FAR without any, and the last step there.
+    """The result of an earliest-arrival search: each state's arrival time and last hop.
 
-    `before` is the state that the step is from; the source's is itself. `arc` is the graph's, or
-    -1 - the arc among the standing links.
+    A state is a vertex, or the extra entry that a ground station has for arrivals over a contact.
     """
 
     when: IntArray
+    """The earliest arrival time in ns, or `FAR` if the state was not reached."""
     hops: SiteArray
+    """The number of hops from the source."""
     before: SiteArray
+    """The previous state on the path. The source is its own predecessor."""
     depart: IntArray
+    """The departure time of the last hop, in ns."""
     arc: SiteArray
+    """The last hop's arc index in the graph, or `-1 - i` if it uses the standing link i."""
 
 
 class BucketQueue(NamedTuple):
-    """Open states, as entries of buckets and of the heap beside them.
-
-    `filled` counts the entries of each bucket, then of the ring, then of the heap; after these it
-    has whether there was no room, the length of a step that began and ended in one bucket, and the
-    current bucket.
-    """
+    """The priority queue of the earliest-arrival search: circular buckets and an overflow heap."""
 
     buckets: SiteArray
+    """The queued states, in an array of shape (`RING`, capacity of a bucket)."""
     filled: IntArray
+    """The entry count of each bucket, followed by the five counters and flags `_NEAR` to `_NOW`."""
     later: Heap
+    """The heap of states whose arrival lies beyond the last bucket."""
     shift: int
+    """The base-2 logarithm of the bucket width in ns."""
 
 
 class SearchStep(NamedTuple):
-    """One link from a state on, the last of `hops`."""
+    """A candidate hop that leaves `state` over the link `arc`, with its times in ns.
+
+    `hops` is the length of the path including this hop.
+    """
 
     state: int
     hops: int
@@ -99,10 +132,11 @@ class SearchStep(NamedTuple):
 def arrival_search(
     graph: ContactMultigraph, corrections: Corrections, query: ArrivalQuery
 ) -> ArrivalLabels:
-    """The earliest arrivals of a query; with a target, of states reached no later than it.
+    """Compute the earliest arrival at every state by a time-dependent Dijkstra search.
 
-    Ties go to fewer hops, then to the state before that is first by arrival, hops and vertex.
-    Exact for steps of a nanosecond at least.
+    If the query has a target, states that are reached later than the target are left at `FAR`. Ties
+    go to fewer hops, then to the predecessor with the lowest (arrival, hops, vertex). The result is
+    exact provided that every hop takes at least 1 ns.
     """
     states = corrections.absent.size + graph.stations.size
     room = 64 + states // 8
@@ -145,7 +179,7 @@ def _search(
     queue: BucketQueue,
     labels: ArrivalLabels,
 ) -> None:
-    """Fill in the labels, unless the buckets turn out too small or too wide."""
+    """Run the search loop to fill in `labels`, aborting if buckets overflow or are too wide."""
     buckets = queue.buckets
     filled = queue.filled
     shift = queue.shift
@@ -179,7 +213,7 @@ def _search(
 
 @part
 def _prefetch(graph: ContactMultigraph, labels: ArrivalLabels, soon: int, later: int) -> None:
-    """Prefetch for the next states: the contacts of one, the neighbours of another."""
+    """Prefetch the neighbours of the queued state `soon` and the contacts of the state `later`."""
     first = graph.first
     peers = graph.peer
     sites = graph.station.size
@@ -204,7 +238,7 @@ def _take_contacts(
     queue: BucketQueue,
     labels: ArrivalLabels,
 ) -> None:
-    """Steps over the contacts of a site."""
+    """Relax all contacts that leave a site, queueing each neighbour whose label improves."""
     peers = graph.peer
     begins = graph.begin
     when = labels.when
@@ -219,7 +253,7 @@ def _take_contacts(
         known = when[to]
         begin = begins[arc]
         if known <= now or begin >= known:
-            continue  # without reading more of the contact: most peers are settled
+            continue  # most peers are settled, so avoid loading the rest of the contact
         depart = max(begin, now)
         sent = depart
         if query.size_bytes > 0:
@@ -236,6 +270,7 @@ def _take_contacts(
 
 @inner
 def _start(query: ArrivalQuery, queue: BucketQueue, labels: ArrivalLabels) -> int:
+    """Label and queue the source, and return the number of its bucket."""
     labels.when[query.source] = query.start
     labels.hops[query.source] = 0
     labels.before[query.source] = query.source
@@ -247,7 +282,7 @@ def _start(query: ArrivalQuery, queue: BucketQueue, labels: ArrivalLabels) -> in
 
 @part
 def _put(buckets: SiteArray, filled: IntArray, state: int, bucket: int) -> None:
-    """Add a state to a bucket of the ring."""
+    """Add a state to a bucket of the circular queue, or set the `_FULL` flag if it has no space."""
     place = bucket & (RING - 1)
     if filled[place] == buckets.shape[1]:
         filled[_FULL] = 1
@@ -259,16 +294,19 @@ def _put(buckets: SiteArray, filled: IntArray, state: int, bucket: int) -> None:
 
 @inner
 def _defer(queue: BucketQueue, state: int, arrive: int) -> None:
-    """Add a state to the heap."""
+    """Add a state to the overflow heap, or set the `_FULL` flag if it has no space."""
     if queue.filled[_LATER] == queue.later.shape[0]:
-        queue.filled[_FULL] = 1  # only where buckets are too wide, and states have several turns
+        queue.filled[_FULL] = 1  # only if buckets are too wide, so states are expanded repeatedly
         return
     queue.filled[_LATER] = push(queue.later, queue.filled[_LATER], arrive, state)
 
 
 @inner
 def _recall(queue: BucketQueue, when: IntArray, current: int) -> int:
-    """Move states from the heap into the ring as far as it reaches; returns the next bucket."""
+    """Move states from the overflow heap into the buckets that now cover their arrival times.
+
+    Returns the bucket to process next, which skips ahead if all buckets were empty.
+    """
     later = queue.later
     filled = queue.filled
     shift = queue.shift
@@ -285,7 +323,7 @@ def _recall(queue: BucketQueue, when: IntArray, current: int) -> int:
 
 @part
 def _improve(labels: ArrivalLabels, queue: BucketQueue, to: int, step: SearchStep) -> None:
-    """Label the end of a better step, and queue it if it is not queued there already."""
+    """Record a better hop to state `to`, and queue the state unless it is in the right bucket."""
     known = labels.when[to]
     labels.when[to] = step.arrive
     labels.hops[to] = step.hops
@@ -297,7 +335,7 @@ def _improve(labels: ArrivalLabels, queue: BucketQueue, to: int, step: SearchSte
     if bucket == queue.filled[_NOW] and shift > 0:
         queue.filled[_SHORT] = max(1, step.arrive - labels.when[step.state])
     if known >> shift == bucket:
-        return  # it is in that bucket
+        return  # the state is already queued in that bucket
     if bucket >= queue.filled[_NOW] + RING:
         _defer(queue, to, step.arrive)
     else:
@@ -308,7 +346,11 @@ def _improve(labels: ArrivalLabels, queue: BucketQueue, to: int, step: SearchSte
 def _wins_tie(
     graph: ContactMultigraph, vertices: int, labels: ArrivalLabels, to: int, step: SearchStep
 ) -> bool:
-    """Whether a step is better than the known one, which arrives no later."""
+    """Return whether a hop that arrives no earlier than the label of state `to` should replace it.
+
+    At equal arrival times, fewer hops win, then the predecessor with the lower (arrival, hops,
+    vertex).
+    """
     if step.arrive > labels.when[to] or step.hops > labels.hops[to]:
         return False
     rival = labels.before[to]
@@ -320,13 +362,16 @@ def _wins_tie(
 
 @part
 def _order(graph: ContactMultigraph, vertices: int, state: int) -> int:
-    """States by vertex; of one vertex the state reached over a contact is second."""
+    """Return a state's rank for breaking ties, which follows the order of the vertices.
+
+    Of a ground station's two states, the one for arrivals over a contact comes second.
+    """
     return int(2 * state if state < vertices else 2 * graph.stations[state - vertices] + 1)
 
 
 @part
 def _continues(filled: IntArray) -> bool:
-    """Whether there are open states, and the buckets suffice."""
+    """Return whether states are still queued and the search has not been flagged for a restart."""
     return bool(filled[_NEAR] + filled[_LATER] > 0 and filled[_FULL] + filled[_SHORT] == 0)
 
 
@@ -334,7 +379,7 @@ def _continues(filled: IntArray) -> bool:
 def _last(
     graph: ContactMultigraph, corrections: Corrections, query: ArrivalQuery, when: IntArray
 ) -> int:
-    """The instant at which the search may end."""
+    """Return the instant after which the search can stop: the target's arrival so far, or `FAR`."""
     if query.target == NOBODY:
         return int(FAR)
     return arrival_at(graph, corrections, query.target, when)
@@ -344,7 +389,7 @@ def _last(
 def arrival_at(
     graph: ContactMultigraph, corrections: Corrections, vertex: int, when: IntArray
 ) -> int:
-    """The earliest arrival at a vertex, in whichever state."""
+    """Return the earliest arrival time at a vertex, over both states if it is a ground station."""
     if vertex < graph.station.size and graph.station[vertex] >= 0:
         other = corrections.absent.size + graph.station[vertex]
         return int(min(when[vertex], when[other]))
@@ -355,7 +400,7 @@ def arrival_at(
 def _clear_unsettled(
     graph: ContactMultigraph, corrections: Corrections, target: int, labels: ArrivalLabels
 ) -> None:
-    """Only states no later than the target are final: the others become FAR."""
+    """Reset all arrivals later than the target's to `FAR`, because they may not be final."""
     last = arrival_at(graph, corrections, target, labels.when)
     for state in range(labels.when.size):
         if labels.when[state] > last:
@@ -364,7 +409,10 @@ def _clear_unsettled(
 
 @kernel
 def first_hops(labels: ArrivalLabels, source: int) -> SiteArray:
-    """For each state the first on the path to it; -1 out of reach and at the source."""
+    """Return the first state after the source on the path to each state, of shape (states,).
+
+    The source itself and unreachable states get -1.
+    """
     entered = np.full(labels.when.size, -1, np.int32)
     for state in range(labels.when.size):
         if labels.when[state] == FAR or state == source:
@@ -382,7 +430,7 @@ def first_hops(labels: ArrivalLabels, source: int) -> SiteArray:
 
 @inner
 def is_dead(dead: IntArray, a: int, b: int) -> bool:
-    """Whether the link of two vertices is reported down."""
+    """Return whether the link between two vertices is among the sorted failed links `dead`."""
     key = min(a, b) * _PAIR + max(a, b)
     place = np.searchsorted(dead, key)
     return bool(place < dead.size and dead[place] == key)
@@ -390,7 +438,7 @@ def is_dead(dead: IntArray, a: int, b: int) -> bool:
 
 @part
 def sending_ns(size_bytes: int, rate_bps: float) -> int:
-    """How long a transfer occupies a contact, rounded up."""
+    """Return the time needed to transmit `size_bytes` at a link's rate, rounded up to whole ns."""
     return int(np.ceil(size_bytes * 8 / rate_bps * SECOND))
 
 
@@ -398,7 +446,11 @@ def sending_ns(size_bytes: int, rate_bps: float) -> int:
 def light_over(
     graph: ContactMultigraph, arc: int, ends: tuple[int, int], spot: SitePosition, depart: int
 ) -> int:
-    """Light time over an arc between two sites; `spot` has the first one's position."""
+    """Return the light time in ns over an arc between the sites `ends`, for a departure time.
+
+    `spot` is the precomputed position of the first site, which is reused if its time equals
+    `depart`.
+    """
     if graph.fixed_ns.size:
         return int(graph.fixed_ns[arc])
     if spot.at != depart or spot.u < 0.0:
@@ -414,7 +466,7 @@ def _take_standing_links(
     queue: BucketQueue,
     labels: ArrivalLabels,
 ) -> None:
-    """Steps over the standing links of a state's vertex, which are always open."""
+    """Relax the standing links of a state's vertex, which unlike contacts are open at all times."""
     vertices = corrections.absent.size
     now = labels.when[state]
     vertex = state if state < vertices else graph.stations[state - vertices]

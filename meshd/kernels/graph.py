@@ -1,4 +1,4 @@
-"""The graph of a contact plan: its contacts by site, seen from both ends, as columns."""
+"""The contact plan as a graph in compressed sparse row (CSR) form, for the search kernels."""
 
 from __future__ import annotations
 
@@ -18,19 +18,21 @@ LengthArray: TypeAlias = NDArray[np.int32] | NDArray[np.int64]
 
 
 FAR = np.int64(1 << 62)
-"""The length of a path to a site out of reach."""
+"""The value that stands for an infinite path length or arrival time: the site is unreachable."""
 
 LONGEST = 1 << 42
-"""Links that take light longer than this, 73 minutes, lead nowhere in an instant."""
+"""Upper limit in ns, about 73 minutes, to which a snapshot clamps a link's given light time.
+
+A link this long is of no use for a path that must exist at a single instant.
+"""
 
 
 class ContactMultigraph(NamedTuple):
-    """Contacts by site: those of site s are arcs `first[s]` to `first[s + 1]` - 1.
+    """All contacts of a plan as adjacency lists in compressed sparse row (CSR) form.
 
-    An arc is a contact seen from one end, in order of begin, then peer; `row` is its contact's in
-    the plan. Light takes `fixed_ns` where the plan gives it (one entry an arc); else that column
-    is empty and light time follows from the knots. Its type is that of lengths: 32 bits where no
-    light time is 2.1 s or longer, since searches are bound by memory.
+    Each contact appears as two arcs, one from each end. The arcs of site s have the indices
+    `first[s]` to `first[s + 1] - 1` and are sorted by start time, then peer. `peer`, `begin`,
+    `finish`, `rate_bps` and `row` have one entry per arc.
     """
 
     first: IntArray
@@ -39,21 +41,33 @@ class ContactMultigraph(NamedTuple):
     finish: IntArray
     rate_bps: FloatArray
     row: SiteArray
+    """The index of each arc's contact in the plan's arrays."""
     fixed_ns: LengthArray
+    """Each arc's light time if the plan gives fixed ones, or empty if it follows from `knots`.
+
+    Its dtype is also used for link lengths. It is 32 bits wide if all light times are below 2.1 s,
+    because the searches are memory-bound.
+    """
     ground: BoolArray
+    """Whether each site is a ground station."""
     station: SiteArray
-    """The number of each site among the ground stations; -1 for a satellite."""
+    """Each site's index among the ground stations, or -1 for a satellite."""
     stations: SiteArray
-    """The sites of the ground stations."""
+    """The site index of each ground station."""
     knots: TrajectoryKnots
     shift: int
-    """A lower bound of light times, 2^shift ns, as far as is known."""
+    """The base-2 logarithm of an estimated lower bound on all light times in ns.
+
+    The earliest-arrival search uses that bound as its initial bucket width.
+    """
 
 
 class Snapshot(NamedTuple):
-    """The links that are open at an instant, by site, with their light times.
+    """The links that are open at one instant, with their light times, as adjacency lists.
 
-    A site's links are in the order of the graph. `shortest` and `longest` are of all lengths, or 0.
+    The links of site s have the indices `first[s]` to `first[s + 1] - 1`, in the same order as in
+    the contact graph. `shortest` and `longest` are the extremes of `length_ns`, or 0 if there are
+    no links.
     """
 
     first: IntArray
@@ -66,9 +80,12 @@ class Snapshot(NamedTuple):
 
 @kernel
 def arcs_by_site(a: SiteArray, b: SiteArray, sites: int) -> tuple[IntArray, SiteArray, SiteArray]:
-    """`first`, `peer` and `row` of the contacts (a, b), each seen from both ends.
+    """Group the contacts (a, b) by site with a counting sort, listing each from both ends.
 
-    A site's keep the order of the rows: sorted by (begin, a, b), they are so by (begin, peer).
+    The sort is stable, so contacts sorted by (begin, a, b) give arcs sorted by (begin, peer).
+
+    Returns:
+        The arrays `first`, `peer` and `row` of a `ContactMultigraph`.
     """
     first = np.zeros(sites + 1, np.int64)
     for row in range(a.size):
@@ -93,7 +110,11 @@ def arcs_by_site(a: SiteArray, b: SiteArray, sites: int) -> tuple[IntArray, Site
 
 @kernel
 def arcs_between(graph: ContactMultigraph, start: int, end: int) -> tuple[IntArray, IntArray]:
-    """The arcs whose contacts are open at some time in [start, end), and the first of each site."""
+    """Select the arcs whose contacts are open at some time in [start, end).
+
+    Returns:
+        Each site's offset into the selection, of shape (sites + 1,), and the selected arc indices.
+    """
     first = np.zeros_like(graph.first)
     kept = np.empty(graph.peer.size, np.int64)
     count = 0
@@ -113,7 +134,10 @@ def _spot(places: FloatArray, site: int) -> tuple[float, float, float]:
 
 @kernel
 def snapshot_at(graph: ContactMultigraph, at: int) -> Snapshot:
-    """The snapshot of an instant; contacts are open only within the knots."""
+    """Return the links that are open at an instant, with their light times.
+
+    Unless light times are fixed, all contacts must lie within the time span of `graph.knots`.
+    """
     sites = graph.first.size - 1
     given = graph.fixed_ns.size > 0
     knots = graph.knots

@@ -1,4 +1,4 @@
-"""A heap of four children a parent, whose entries compare by two numbers."""
+"""A 4-ary min-heap in a preallocated array, whose entries are ordered by two integer keys."""
 
 from __future__ import annotations
 
@@ -10,18 +10,21 @@ from numpy.typing import NDArray
 from meshd.kernels import part
 
 Heap: TypeAlias = NDArray[np.int64]
-"""Entries (when, rank) as rows, the first on top; the caller keeps the count."""
+"""A min-heap stored as an array of shape (capacity, 2), with one entry (when, rank) per row.
+
+Row 0 holds the minimum. The caller keeps track of the number of entries.
+"""
 
 
 @part
 def before(heap: Heap, one: int, when: int, rank: int) -> bool:
-    """Whether an entry of the heap comes before another."""
+    """Return whether the heap entry in row `one` sorts before the entry (when, rank)."""
     return bool(heap[one, 0] < when or (heap[one, 0] == when and heap[one, 1] < rank))
 
 
 @part
 def push(heap: Heap, size: int, when: int, rank: int) -> int:
-    """Add an entry to `size` others; returns the new size."""
+    """Insert the entry (when, rank) into a heap of `size` entries, and return the new size."""
     place = size
     while place > 0:
         parent = (place - 1) >> 2
@@ -37,7 +40,7 @@ def push(heap: Heap, size: int, when: int, rank: int) -> int:
 
 @part
 def drop(heap: Heap, size: int) -> int:
-    """Remove the first of `size` entries; returns the new size."""
+    """Remove the minimum from a heap of `size` entries, and return the new size."""
     size -= 1
     when = heap[size, 0]
     rank = heap[size, 1]

@@ -1,4 +1,7 @@
-"""States of satellites between the nodes of tables, by Lagrange and Hermite polynomials."""
+"""Lagrange and Hermite interpolation of satellite positions and velocities in ephemeris tables.
+
+A node is one row of a table: an instant with a position and a velocity (a state).
+"""
 
 from __future__ import annotations
 
@@ -10,30 +13,34 @@ import numpy as np
 from meshd.kernels import inner, kernel
 
 WINDOW_MAX = 16
-"""Nodes of one polynomial at most: higher degrees oscillate."""
+"""Maximum number of table rows per interpolating polynomial. Higher degrees would oscillate."""
 
 
 class InterpolationNodes(NamedTuple):
-    """States of many satellites, segment after segment, and satellite after satellite.
+    """The ephemeris tables of many satellites, concatenated into flat arrays.
 
-    Segment s has nodes `first[s]` to `first[s + 1]`, holds from `begin[s]` to `finish[s]` (both
-    ends belong to it), and joins `window[s]` nodes at a time. Satellite i has segments `of[i]`
-    to `of[i + 1]`.
+    Satellite i has the segments `of[i]` to `of[i + 1] - 1`. Segment s has the table rows (nodes)
+    `first[s]` to `first[s + 1] - 1`. It is valid from `begin[s]` to `finish[s]` inclusive, and is
+    interpolated with polynomials through `window[s]` consecutive rows.
     """
 
-    instants: Any  # (nodes,) int64 ns, rising within a segment
+    instants: Any  # (nodes,) int64 ns, ascending within a segment
     states: Any  # (nodes, 6) km, km/s
     first: Any  # (segments + 1,) int64
     begin: Any  # (segments,) int64 ns
     finish: Any  # (segments,) int64 ns
     window: Any  # (segments,) int64
-    hermite: Any  # (segments,) bool: positions and velocities together, else each by itself
+    hermite: Any  # (segments,) bool: true for Hermite interpolation, false for Lagrange
     of: Any  # (satellites + 1,) int64
 
 
 @kernel
 def table_states(nodes: InterpolationNodes, instants: Any, positions: Any, velocities: Any) -> None:
-    """Fill positions and velocities, each (instants, satellites, 3); NaN where no segment holds."""
+    """Interpolate all satellites' ephemeris tables at the given instants.
+
+    Fills `positions` (km) and `velocities` (km/s), each of shape (instants, satellites, 3).
+    Instants that none of a satellite's segments covers get NaN.
+    """
     x = np.empty(WINDOW_MAX)
     for i in range(nodes.of.size - 1):
         for k in range(instants.size):
@@ -49,9 +56,11 @@ def table_states(nodes: InterpolationNodes, instants: Any, positions: Any, veloc
 def extrapolated_states(
     nodes: InterpolationNodes, turns: Any, instants: Any, positions: Any, velocities: Any
 ) -> None:
-    """As `table_states`, but where no segment holds the orbit is continued from the nearest end.
+    """Interpolate ephemeris tables like `table_states`, but extrapolate where they have no data.
 
-    `turns` (satellites, 2) are rad/s: in the orbit's plane, and of the plane about the pole.
+    The state at the nearest segment end is rotated at constant rates. `turns`, of shape
+    (satellites, 2), gives them in rad/s: the motion within the orbital plane, and the precession of
+    the plane about the Earth's axis.
     """
     x = np.empty(WINDOW_MAX)
     for i in range(nodes.of.size - 1):
@@ -68,7 +77,10 @@ def extrapolated_states(
 
 @inner
 def nearest_end(nodes: InterpolationNodes, satellite: int, at: int) -> tuple[int, int]:
-    """A satellite's segment that holds at an instant, and it; else the nearest end of any."""
+    """Return the (segment, instant) closest to `at` for which a satellite's table has data.
+
+    The instant is `at` itself if a segment covers it, and the nearest end of any segment otherwise.
+    """
     s = segment_at(nodes, satellite, at)
     if s >= 0:
         return s, at
@@ -84,7 +96,11 @@ def nearest_end(nodes: InterpolationNodes, satellite: int, at: int) -> tuple[int
 
 @inner
 def turned(position: Any, velocity: Any, along: float, about: float) -> None:
-    """Turn a state in its own plane, then about the pole, by angles in radians."""
+    """Rotate a position and velocity in place, to advance them along a precessing orbit.
+
+    They are rotated by `along` radians within the orbital plane, then by `about` radians about the
+    Earth's axis.
+    """
     px, py, pz = position
     vx, vy, vz = velocity
     nx = py * vz - pz * vy
@@ -111,7 +127,10 @@ def turned(position: Any, velocity: Any, along: float, about: float) -> None:
 def between(
     nodes: InterpolationNodes, s: int, at: int, x: Any, position: Any, velocity: Any
 ) -> None:
-    """Fill one state from a segment; `x` is room for the times of its nodes."""
+    """Interpolate segment `s` at the instant `at` into `position` and `velocity`.
+
+    `x` is scratch space for at least `WINDOW_MAX` floats.
+    """
     n = nodes.window[s]
     low = window_start(nodes, s, at)
     for j in range(n):
@@ -125,7 +144,7 @@ def between(
 
 @inner
 def segment_at(nodes: InterpolationNodes, satellite: int, at: int) -> int:
-    """The last segment of a satellite that holds at an instant; -1 when none does."""
+    """Return the last table segment of a satellite that covers an instant, or -1 if none does."""
     for s in range(nodes.of[satellite + 1] - 1, nodes.of[satellite] - 1, -1):
         if nodes.begin[s] <= at <= nodes.finish[s]:
             return s
@@ -134,13 +153,16 @@ def segment_at(nodes: InterpolationNodes, satellite: int, at: int) -> int:
 
 @inner
 def window_start(nodes: InterpolationNodes, s: int, at: int) -> int:
-    """The first node of a segment's polynomial for an instant: centred, but inside the segment."""
+    """Return the first table row of the interpolation window for an instant in segment `s`.
+
+    The window is centred on the instant as far as the ends of the segment allow.
+    """
     low = nodes.first[s]
     high = nodes.first[s + 1]
     n = nodes.window[s]
     left = low
     right = high
-    while right - left > 1:  # the last node that is not after `at`
+    while right - left > 1:  # binary search for the last node that is not after `at`
         middle = (left + right) // 2
         if nodes.instants[middle] <= at:
             left = middle
@@ -151,7 +173,10 @@ def window_start(nodes: InterpolationNodes, s: int, at: int) -> int:
 
 @inner
 def lagrange(x: Any, rows: Any, position: Any, velocity: Any) -> None:
-    """The polynomial through `rows` at `x` (s from now), at 0: each column by itself."""
+    """Fill `position` and `velocity` by Lagrange interpolation of each component separately.
+
+    `rows`, of shape (n, 6), holds the states at the times `x`, in seconds from the wanted instant.
+    """
     position[:] = 0.0
     velocity[:] = 0.0
     for j in range(x.size):
@@ -166,10 +191,12 @@ def lagrange(x: Any, rows: Any, position: Any, velocity: Any) -> None:
 
 @inner
 def hermite(x: Any, rows: Any, position: Any, velocity: Any) -> None:
-    """The polynomial that has both positions and velocities of `rows` at `x`, and its slope, at 0.
+    """Fill `position` and `velocity` by Hermite interpolation, which matches both at every row.
 
-    Osculating interpolation in Lagrange's basis l_j: p_j has (1 + 2 x_j c_j) l_j^2 and v_j has
-    -x_j l_j^2, where c_j is the slope of l_j at its own node.
+    `rows`, of shape (n, 6), holds the states at the times `x`, in seconds from the wanted instant.
+    With the Lagrange basis polynomials l_j, position j has the weight (1 + 2 x_j c_j) l_j^2 and
+    velocity j has the weight -x_j l_j^2, where c_j is the derivative of l_j at x_j. The resulting
+    velocity is the derivative of the position polynomial.
     """
     position[:] = 0.0
     velocity[:] = 0.0
@@ -186,7 +213,7 @@ def hermite(x: Any, rows: Any, position: Any, velocity: Any) -> None:
 
 @inner
 def basis(x: Any, j: int) -> tuple[float, float, float]:
-    """Lagrange's l_j: its value and slope at 0, and its slope at x_j."""
+    """Evaluate the Lagrange basis polynomial l_j over nodes `x`: l_j(0), l_j'(0), l_j'(x_j)."""
     value = 1.0
     slope = 0.0
     own = 0.0
@@ -206,9 +233,10 @@ def basis(x: Any, j: int) -> tuple[float, float, float]:
 
 @kernel
 def accumulate_angles(states: Any, angles: Any) -> None:
-    """The angle that each row's position stands from the row before, summed up: (rows,) rad.
+    """Fill `angles` with the cumulative angle in radians that a satellite sweeps along its table.
 
-    Less than half a turn may lie between two rows.
+    `states` has shape (rows, 6) and `angles` has shape (rows,). Consecutive positions must be less
+    than half a revolution apart.
     """
     angles[0] = 0.0
     for j in range(1, angles.size):

@@ -1,4 +1,4 @@
-"""Pairs whose intervals differ between two lists."""
+"""A linear merge that finds the site pairs whose time intervals differ between two sorted lists."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ IntArray: TypeAlias = NDArray[np.int64]
 
 
 class PairIntervals(NamedTuple):
-    """Half-open intervals [begin, finish) of pairs, sorted by (pair, begin)."""
+    """Time intervals [begin, finish) of site pairs, as columns sorted by (pair, begin)."""
 
     pair: IntArray
     begin: IntArray
@@ -22,7 +22,10 @@ class PairIntervals(NamedTuple):
 
 @kernel
 def differing_pairs(one: PairIntervals, other: PairIntervals) -> IntArray:
-    """The pair of each interval that is in only one of the two lists, ascending."""
+    """Return the pair key of every interval that occurs in only one of two sorted lists.
+
+    The keys are ascending, and a key is repeated if several of its intervals differ.
+    """
     pairs = np.empty(one.pair.size + other.pair.size, np.int64)
     count = 0
     a = 0
@@ -39,7 +42,10 @@ def differing_pairs(one: PairIntervals, other: PairIntervals) -> IntArray:
 
 @inner
 def _order(one: PairIntervals, a: int, other: PairIntervals, b: int) -> int:
-    """-1 where the first list's interval comes first, 1 where the second's does, 0 for equals."""
+    """Compare interval `a` of `one` with interval `b` of `other`, returning -1, 0 or 1.
+
+    An index at the end of its list sorts last.
+    """
     if b == other.pair.size:
         return -1
     if a == one.pair.size:

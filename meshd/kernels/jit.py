@@ -1,4 +1,7 @@
-"""Numba's dispatchers for kernels. Imported at the first call of one: it costs 100 MB."""
+"""Creation of the kernels' Numba dispatchers.
+
+This module is imported only when a kernel is first called, because Numba takes 100 MB of memory.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +15,7 @@ from meshd.kernels.cache import KernelCache
 
 
 def dispatcher_of(function: Callable[..., Any], name: str, options: dict[str, bool]) -> Any:
+    """Wrap a function in a Numba dispatcher that releases the GIL and uses meshd's disk cache."""
     compile_as: Callable[..., Any] = njit
     dispatcher = compile_as(nogil=True, fastmath=False, error_model="numpy", **options)(function)
     dispatcher._cache = KernelCache(name)
@@ -19,9 +23,9 @@ def dispatcher_of(function: Callable[..., Any], name: str, options: dict[str, bo
 
 
 def _without_blas() -> None:
-    """Keep Numba from importing SciPy's linear algebra, which no kernel uses.
+    """Prevent Numba from importing `scipy.linalg`, which no kernel uses.
 
-    Numba imports it at the first call of any compiled function: 0.4 s of every start.
+    Numba would import it at the first call of any compiled function, adding 0.4 s to every startup.
     """
     if "scipy.linalg" in sys.modules:
         return

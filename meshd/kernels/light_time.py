@@ -1,7 +1,7 @@
-"""Light time between moving sites: cubics through knots, in whole nanoseconds.
+"""One-way light times between moving sites in whole nanoseconds, by cubic Hermite interpolation.
 
-The arithmetic is that of `Trajectory` step by step, so that kernels and Python agree to the
-nanosecond.
+The floating-point operations are exactly those of `Trajectory`, so that kernels and Python code
+agree to the nanosecond.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ FloatArray: TypeAlias = NDArray[np.float64]
 
 
 class TrajectoryKnots(NamedTuple):
-    """States of all sites at `first + k * step_ns`: (knots, sites, 3), km and km/s.
+    """The sampled positions and velocities of all sites, in the form that kernels take.
 
-    `table` (sites, 12) has the cubics of the step from the knot at `begin`: four coefficients of x,
-    of y and of z. It may be empty.
+    `positions` (km) and `velocities` (km/s) have shape (knots, sites, 3), with the k-th sample, or
+    knot, at the instant `first + k * step_ns`.
     """
 
     first: int
@@ -31,12 +31,20 @@ class TrajectoryKnots(NamedTuple):
     positions: FloatArray
     velocities: FloatArray
     begin: int
+    """The sample time at which the step that is cached in `table` starts."""
     table: FloatArray
+    """Cached cubic coefficients for the step that starts at `begin`, or an empty array.
+
+    The shape is (sites, 12): four coefficients each for x, y and z.
+    """
 
 
 @kernel
 def cubics_from(knots: TrajectoryKnots, begin: int) -> FloatArray:
-    """The table of the step from the knot at `begin`, which is not the last."""
+    """Compute all sites' cubic Hermite coefficients, (sites, 12), for the step starting at `begin`.
+
+    `begin` must be a sample time other than the last.
+    """
     p = knots.positions
     v = knots.velocities
     h = knots.step_ns / SECOND
@@ -57,19 +65,22 @@ def cubics_from(knots: TrajectoryKnots, begin: int) -> FloatArray:
 
 
 class SitePosition(NamedTuple):
-    """The position of a site at an instant (km), and that instant as a part of the table's step.
-
-    Without a table for the instant the part is -1, and the position is not computed.
-    """
+    """A site's position at one instant, computed once and reused for all its links."""
 
     at: int
     u: float
+    """The instant as a fraction of the step cached in `TrajectoryKnots.table`, or -1 outside it."""
     place: Vector
+    """The position in km. It is not computed if `u` is -1."""
 
 
 @part
 def spot_at(knots: TrajectoryKnots, site: int, at: int) -> SitePosition:
-    """The position of a site at an instant; those of its peers follow at the same part."""
+    """Return a site's position at an instant, if the cached coefficient table covers that instant.
+
+    The result includes the fraction `u` of the step, at which the site's peers can be evaluated
+    too.
+    """
     rest = at - knots.begin
     if knots.table.size and 0 <= rest < knots.step_ns:
         u = rest / knots.step_ns
@@ -79,7 +90,7 @@ def spot_at(knots: TrajectoryKnots, site: int, at: int) -> SitePosition:
 
 @part
 def place_within(knots: TrajectoryKnots, site: int, u: float) -> Vector:
-    """Position of a site (km) a part `u` of the table's step after its beginning."""
+    """Return a site's position in km at the fraction `u` of the step cached in `knots.table`."""
     c = knots.table[site]
     return (
         c[0] + u * (c[1] + u * (c[2] + u * c[3])),
@@ -90,7 +101,7 @@ def place_within(knots: TrajectoryKnots, site: int, u: float) -> Vector:
 
 @part
 def place_at(knots: TrajectoryKnots, site: int, at: int) -> Vector:
-    """Position of a site (km) at an instant between the first and the last knot."""
+    """Return a site's position in km at any instant from the first to the last sample time."""
     rest = at - knots.begin
     if knots.table.size and 0 <= rest < knots.step_ns:
         return place_within(knots, site, rest / knots.step_ns)
@@ -99,6 +110,7 @@ def place_at(knots: TrajectoryKnots, site: int, at: int) -> Vector:
 
 @part
 def _between_knots(knots: TrajectoryKnots, site: int, at: int) -> Vector:
+    """Interpolate a site's position in km directly from the samples, without the cached table."""
     p = knots.positions
     v = knots.velocities
     k = (at - knots.first) // knots.step_ns
@@ -115,7 +127,7 @@ def _between_knots(knots: TrajectoryKnots, site: int, at: int) -> Vector:
 
 @part
 def range_km(here: Vector, there: Vector) -> float:
-    """Distance of two positions."""
+    """Return the Euclidean distance between two positions in km."""
     dx = there[0] - here[0]
     dy = there[1] - here[1]
     dz = there[2] - here[2]
@@ -124,19 +136,19 @@ def range_km(here: Vector, there: Vector) -> float:
 
 @part
 def light_ns(here: Vector, there: Vector) -> int:
-    """Nanoseconds light needs between two positions, to the nearest; even where it is halfway."""
+    """Return the light time between two positions in km, in ns rounded half to even."""
     return int(np.rint(range_km(here, there) / SPEED_OF_LIGHT_KM_S * SECOND))
 
 
 @inner
 def light_between(knots: TrajectoryKnots, ends: tuple[int, int], at: int) -> int:
-    """Light time between two sites for a departure at an instant."""
+    """Return the light time in ns between the two sites `ends`, for a departure at `at`."""
     return light_ns(place_at(knots, ends[0], at), place_at(knots, ends[1], at))
 
 
 @kernel
 def places_at(knots: TrajectoryKnots, at: int) -> FloatArray:
-    """Positions of all sites at an instant, (sites, 3) km."""
+    """Return the positions of all sites at an instant in km, of shape (sites, 3)."""
     places = np.empty((knots.positions.shape[1], 3))
     for site in range(places.shape[0]):
         places[site, 0], places[site, 1], places[site, 2] = place_at(knots, site, at)

@@ -1,4 +1,4 @@
-"""Lengths of links over a short span: at both ends, and bounds on how they change between."""
+"""Link lengths at both ends of a short time span, and bounds on how they vary in between."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ IntArray: TypeAlias = NDArray[np.int64]
 
 
 class KnotStates(NamedTuple):
-    """States of all sites at the two knots around a span, `step_s` apart: (2, sites, 3)."""
+    """The positions (km) and velocities (km/s) of all sites at two consecutive sample times.
+
+    Both arrays have shape (2, sites, 3), and the samples are `step_s` seconds apart.
+    """
 
     positions: FloatArray
     velocities: FloatArray
@@ -23,19 +26,28 @@ class KnotStates(NamedTuple):
 
 
 class LengthBounds(NamedTuple):
-    """Links over a span as columns: lengths at its ends, and bounds within (km, s)."""
+    """The lengths of links over a short time span, as arrays with one entry per link."""
 
     begin_km: FloatArray
+    """The length at the start of the span."""
     finish_km: FloatArray
+    """The length at the end of the span."""
     least_km: FloatArray
+    """A lower bound on the length during the span."""
     most_km: FloatArray
+    """An upper bound on the length during the span."""
     speed_km_s: FloatArray
+    """An upper bound on the relative speed of the link's two ends during the span."""
     pull_km_s2: FloatArray
+    """An upper bound on the relative acceleration of the link's two ends during the span."""
 
 
 @inner
 def _relative(motion: KnotStates, pair: tuple[int, int], u: float) -> tuple[float, float, float]:
-    """Distance of two sites, and sizes of their relative velocity and acceleration."""
+    """Return the distance (km), relative speed (km/s) and relative acceleration (km/s^2) of a pair.
+
+    They are evaluated at the fraction `u` of the step between the two samples.
+    """
     p = motion.positions
     v = motion.velocities
     h = motion.step_s
@@ -58,10 +70,11 @@ def _relative(motion: KnotStates, pair: tuple[int, int], u: float) -> tuple[floa
 def link_length_bounds(
     motion: KnotStates, a: IntArray, b: IntArray, span: tuple[float, float]
 ) -> LengthBounds:
-    """The links (a, b) from the part `span[0]` of the step between the knots to `span[1]`.
+    """Bound the lengths of the links between the sites `a[i]` and `b[i]` over part of a step.
 
-    Between knots paths are cubics: relative acceleration is straight, so it is greatest at an end;
-    speed and length then change by no more than it and the speed allow in half the span.
+    `span` gives the start and end of that part as fractions of the step. Paths between samples are
+    cubic, so the relative acceleration is linear in time and largest at one end. Every instant is
+    at most half the span from an end, which bounds the speed and in turn the length.
     """
     n = a.size
     half_s = (span[1] - span[0]) * motion.step_s / 2

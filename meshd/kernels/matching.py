@@ -1,4 +1,7 @@
-"""Assigns terminals to pairs greedily, best first, while both ends have a terminal free."""
+"""Greedy b-matching, which assigns the laser terminals of satellites to ranked pairs.
+
+Pairs are taken best first, provided that both satellites still have a free terminal.
+"""
 
 from __future__ import annotations
 
@@ -13,14 +16,20 @@ IntArray: TypeAlias = NDArray[np.int64]
 ByteArray: TypeAlias = NDArray[np.int8]
 
 ALL_SIDES = 15
+"""The bit mask in which all four terminals of a satellite (ahead, behind, east, west) are free."""
+
 _AT_ONCE = 4_096
+"""Number of candidate pairs that `match_sides` prefilters in one branch-free batch."""
 
 
 @kernel
 def match(i: IntArray, j: IntArray, free: ByteArray) -> ByteArray:
-    """Take pairs in order wherever both ends have a terminal free, any; 1 for each that is taken.
+    """Greedily select the pairs (i, j), in order, for which both satellites have a free terminal.
 
-    `free` is how many each satellite has; it is used up.
+    `free` holds each satellite's number of free terminals and is decremented in place.
+
+    Returns:
+        An array with 1 for each selected pair and 0 for the others.
     """
     taken = np.zeros(i.size, np.int8)
     _match(i, j, free, taken)
@@ -29,12 +38,20 @@ def match(i: IntArray, j: IntArray, free: ByteArray) -> ByteArray:
 
 @kernel
 def match_sides(i: IntArray, j: IntArray, side: ByteArray, free: ByteArray) -> ByteArray:
-    """Take pairs in order, three times over; 1 for each that is taken.
+    """Greedily select laser pairs (i, j) in three passes, preferring terminals that face the peer.
 
-    First pairs that connect separate components (Kruskal, 1956), each from its own side; then all
-    from their own sides; then from any that is left. `side` is i's for j; j uses the opposite one.
-    A side that is taken does not become free again, so the second pass has only the pairs that
-    failed for being connected. Most are sifted out in bulk, without branches.
+    The first pass builds a spanning forest (Kruskal, 1956) from pairs whose facing terminals are
+    both free. The second takes the other pairs whose facing terminals are free, and the third uses
+    any free terminals. Terminals are never released, so the second pass only revisits the pairs
+    that the first skipped as already connected. Most pairs are rejected by a branch-free prefilter.
+
+    Args:
+        side: The terminal of i that faces j (`AHEAD`, `BEHIND`, `EAST` or `WEST`). Satellite j uses
+            the opposite one.
+        free: Each satellite's number of free terminals, which is decremented in place.
+
+    Returns:
+        An array with 1 for each selected pair and 0 for the others.
     """
     taken = np.zeros(i.size, np.int8)
     joined = np.empty(i.size, np.int64)
@@ -74,26 +91,34 @@ def _match(i: IntArray, j: IntArray, free: ByteArray, taken: ByteArray) -> None:
     for row in range(i.size):
         a = i[row]
         b = j[row]
-        # One branch for both: hardly any pair has both ends free, which processors predict well.
+        # Test both ends in one branch. It is rarely taken, so the CPU predicts it well.
         if (free[a] > 0) & (free[b] > 0) and not taken[row]:
-            free[a], free[b], taken[row] = free[a] - 1, free[b] - 1, 1
+            free[a] = free[a] - 1
+            free[b] = free[b] - 1
+            taken[row] = 1
 
 
 @part
 def _fits(sides: ByteArray, a: int, b: int, own: int) -> int:
-    """1 where both ends have their side free, and a terminal; `sides` has a bit for each."""
+    """Return 1 if terminal `own` of satellite a and the opposite terminal of b are free, else 0.
+
+    `sides` holds a bit mask of free terminals for each satellite.
+    """
     return int((sides[a] >> own) & (sides[b] >> (own ^ 1)) & 1)
 
 
 @part
 def _take(sides: ByteArray, free: ByteArray, a: int, b: int, own: int) -> None:
-    free[a], free[b] = free[a] - 1, free[b] - 1
+    """Mark terminal `own` of satellite a and the opposite terminal of satellite b as used."""
+    free[a] = free[a] - 1
+    free[b] = free[b] - 1
     sides[a] = sides[a] & ~(1 << own) if free[a] > 0 else 0
     sides[b] = sides[b] & ~(1 << (own ^ 1)) if free[b] > 0 else 0
 
 
 @part
 def _root(parent: IntArray, a: int) -> int:
+    """Return the union-find root of a satellite, shortening the path to it by path halving."""
     while parent[a] != a:
         parent[a] = parent[parent[a]]
         a = parent[a]
@@ -102,7 +127,10 @@ def _root(parent: IntArray, a: int) -> int:
 
 @part
 def _join(parent: IntArray, a: int, b: int) -> bool:
-    """Join the components of two; False if they are one. The root is the lowest member."""
+    """Merge the union-find sets of two satellites, and return False if they were already one set.
+
+    The root of a set is its lowest member.
+    """
     a = _root(parent, a)
     b = _root(parent, b)
     parent[max(a, b)] = min(a, b)
@@ -111,7 +139,11 @@ def _join(parent: IntArray, a: int, b: int) -> bool:
 
 @kernel
 def parts(i: IntArray, j: IntArray, count: int) -> IntArray:
-    """For each of `count` satellites the lowest member of its connected component."""
+    """Label the connected components of a graph with `count` satellites and the edges (i, j).
+
+    Returns:
+        The lowest satellite index in each satellite's component, of shape (count,).
+    """
     parent = np.arange(count)
     for row in range(i.size):
         _join(parent, i[row], j[row])

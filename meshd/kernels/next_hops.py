@@ -1,8 +1,9 @@
-"""The shortest paths from all sites to many targets: a table relaxed until nothing changes.
+"""Shortest paths from all sites to many targets, by a vectorised Bellman-Ford algorithm.
 
-A row is a site, a column a destination. A site's row is the least of its neighbours' rows, each
-with the link between added: one addition and one comparison a column, which processors do for
-eight columns at a time. Sites whose neighbours have not changed are skipped.
+The distance table has one row per site and one column per target. A site's row is relaxed to the
+minimum, over its neighbours, of the neighbour's row plus the link length, until nothing changes.
+That takes one addition and one comparison per column, which SIMD instructions do for eight columns
+at once. Sites whose neighbours have not changed are skipped.
 """
 
 from __future__ import annotations
@@ -19,16 +20,21 @@ Table: TypeAlias = NDArray[np.int32]
 Row: TypeAlias = NDArray[np.int32]
 
 UNREACHED = np.int32(1 << 30)
-"""1.07 s: longer than any path, so that one more link does not overflow."""
+"""The path length in ns (1.07 s) that marks a target as unreachable.
+
+It exceeds any real path, yet is small enough that adding one more link cannot overflow 32 bits.
+"""
 
 NOWHERE = np.int32(-1)
+"""The next hop that marks a target as unreachable."""
 
 
 class RelayLinks(NamedTuple):
-    """Links to relays by site, in order of peer, padded to a multiple of four a site.
+    """Each site's links to satellites (the only sites that relay), in compressed sparse row form.
 
-    Padding leads to an extra row that is UNREACHED from all targets, and is 1 ns long: so no length
-    is that of a path over it.
+    A site's links are sorted by peer and padded to a multiple of four. A padding link is 1 ns long
+    and leads to an extra table row that is `UNREACHED` for all targets, so it never matches a
+    shortest path.
     """
 
     first: IntArray
@@ -38,10 +44,14 @@ class RelayLinks(NamedTuple):
 
 @kernel
 def all_next_hops(snapshot: Snapshot, targets: SiteArray) -> tuple[Table, Table]:
-    """For every site and target the length of the shortest path (ns), and the next site on it.
+    """Compute the shortest path length and the next hop from every site to each of `targets`.
 
-    UNREACHED and NOWHERE where there is none; a target's own next is itself. Stations do not relay.
-    Ties go to the target itself, then to the lower next site. No path is longer than UNREACHED.
+    Ground stations do not relay. Ties go to a direct link to the target, then to the next hop with
+    the lowest index. Paths must be shorter than `UNREACHED`.
+
+    Returns:
+        The lengths in ns and the next hops, each of shape (sites, targets). They are `UNREACHED`
+            and `NOWHERE` where there is no path. A target's next hop to itself is the target.
     """
     sites = snapshot.first.size - 1
     table = np.full((sites + 1, targets.size), UNREACHED, np.int32)
@@ -92,7 +102,7 @@ def _relays_of(snapshot: Snapshot) -> RelayLinks:
 
 @part
 def _spread(snapshot: Snapshot, site: int, stale: BoolArray) -> None:
-    """A row has changed: those of its relaying neighbours may."""
+    """Mark a site's neighbouring satellites as stale after its distances have changed."""
     for arc in range(snapshot.first[site], snapshot.first[site + 1]):
         peer = snapshot.peer[arc]
         stale[peer] |= not snapshot.ground[peer]
@@ -102,7 +112,7 @@ def _spread(snapshot: Snapshot, site: int, stale: BoolArray) -> None:
 def _sweep(
     snapshot: Snapshot, relays: RelayLinks, table: Table, stale: BoolArray, forwards: bool
 ) -> bool:
-    """Bring all stale rows up to date, in the order of sites or against it; whether any changed."""
+    """Relax all stale rows once, in either site order, and return whether any row changed."""
     sites = stale.size
     changed = False
     for turn in range(sites):
@@ -121,7 +131,7 @@ def _sweep(
 
 @part
 def _lower(table: Table, relays: RelayLinks, site: int, arc: int) -> bool:
-    """Relax a row over four neighbours; whether that is shorter anywhere."""
+    """Relax a site's row over the four links starting at `arc`, and return whether it improved."""
     row = table[site]
     peer = relays.peer
     length = relays.length
@@ -146,7 +156,10 @@ def _lower(table: Table, relays: RelayLinks, site: int, arc: int) -> bool:
 def _steps(
     snapshot: Snapshot, relays: RelayLinks, targets: SiteArray, table: Table, step: Table
 ) -> None:
-    """The next sites; rows are final but for those of stations, which are relaxed here."""
+    """Fill in the next-hop table `step` from the converged distance table.
+
+    The rows of ground stations, which the sweeps skip, are relaxed here first.
+    """
     for site in range(step.shape[0]):
         for arc in range(relays.first[site + 1] - 4, relays.first[site] - 1, -4):
             if snapshot.ground[site]:
@@ -164,7 +177,10 @@ def _steps(
 
 @part
 def _choose(step: Row, table: Table, relays: RelayLinks, site: int, arc: int) -> None:
-    """The first of four neighbours that the shortest paths of a row lead over, if one does."""
+    """Update a site's next hops from the four links that start at index `arc`.
+
+    For each target, the first of these links that lies on a shortest path becomes the next hop.
+    """
     row = table[site]
     peer = relays.peer
     length = relays.length

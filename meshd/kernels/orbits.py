@@ -1,4 +1,8 @@
-"""States of circular and elliptic orbits under the secular rates of J2."""
+"""Analytic propagation of circular and elliptical orbits with secular J2 drift.
+
+J2 is the effect of the Earth's oblateness. Its secular part rotates the ascending node and the
+perigee at constant rates.
+"""
 
 from __future__ import annotations
 
@@ -8,16 +12,21 @@ from typing import Any, NamedTuple
 from meshd.kernels import inner, kernel
 
 TURN = 2.0 * math.pi
+"""One full revolution in radians."""
+
 DAY_NS = 86_400_000_000_000
+"""Length of a day in nanoseconds."""
+
 KEPLER_STEPS_MAX = 50
+"""Maximum number of Newton iterations used to solve Kepler's equation."""
 
 
 class Planes(NamedTuple):
-    """Circular orbits, plane by plane: one entry a plane, whatever number of satellites it has.
+    """Circular orbits stored per orbital plane, however many satellites each plane has.
 
-    The satellites of plane p are those from `first[p]` to `first[p + 1]`, evenly round it. Their
-    angles from the plane's first are in `cosine` and `sine` from `angles[p]` on, shared by planes
-    of as many satellites.
+    Plane p holds the evenly spaced satellites `first[p]` to `first[p + 1] - 1`. The cosines and
+    sines of their angles from the plane's first satellite start at index `angles[p]` of `cosine`
+    and `sine`. Planes with the same number of satellites share those entries.
     """
 
     first: Any  # (planes + 1,) int64
@@ -34,7 +43,10 @@ class Planes(NamedTuple):
 
 
 class Ellipses(NamedTuple):
-    """Mean elements at the epoch, one entry a satellite: km, radians, and rates in rad/s."""
+    """The mean orbital elements of elliptical orbits at the epoch, with one entry per satellite.
+
+    The semi-major axis is in km, angles are in radians, and their rates are in rad/s.
+    """
 
     axis_km: Any
     eccentricity: Any
@@ -50,11 +62,12 @@ class Ellipses(NamedTuple):
 
 @kernel
 def circular_states(planes: Planes, since: Any, positions: Any, velocities: Any) -> None:
-    """Fill positions (km) and velocities (km/s), each (instants, satellites, 3).
+    """Propagate circular orbits to the times `since`, given in nanoseconds from the epoch.
 
-    `since` are nanoseconds from the epoch. The velocity is the exact derivative of the position. An
-    angle's sine and cosine are those of the plane's first satellite turned by a tabled angle,
-    which rounds as little as asking for them does: 2e-16.
+    Fills `positions` (km) and `velocities` (km/s), each of shape (instants, satellites, 3). The
+    velocity is the exact derivative of the position. Each satellite's sine and cosine come from
+    those of its plane's first satellite by the angle addition formulas, which is as accurate
+    (2e-16) as computing them directly.
     """
     for k in range(since.size):
         for p in range(planes.radius_km.size):
@@ -63,7 +76,7 @@ def circular_states(planes: Planes, since: Any, positions: Any, velocities: Any)
 
 @inner
 def plane_states(planes: Planes, p: int, since: int, positions: Any, velocities: Any) -> None:
-    """Fill one plane's rows at one time."""
+    """Fill the positions and velocities of plane `p`'s satellites, `since` ns after the epoch."""
     node = planes.node[p] + turned(planes.node_rate[p], since)
     start = planes.latitude[p] + turned(planes.latitude_rate[p], since)
     cn = math.cos(node)
@@ -93,10 +106,11 @@ def plane_states(planes: Planes, p: int, since: int, positions: Any, velocities:
 
 @inner
 def turned(rate: float, since: int) -> float:
-    """The angle a steady rate (rad/s) makes in some nanoseconds, less whole turns of whole days.
+    """Return the angle in radians swept at `rate` rad/s in `since` ns, up to whole revolutions.
 
-    Taken by the day it rounds to 1e-14 rad from one instant to the next; in one product of years
-    it would be 1e-12, which is felt in differences.
+    Whole days are reduced modulo 2 pi separately, which keeps the rounding noise between nearby
+    instants at 1e-14 rad. A single product over years would have 1e-12 rad, enough to show in
+    differences.
     """
     day = since // DAY_NS
     rest_s = (since - day * DAY_NS) * 1e-9
@@ -105,7 +119,11 @@ def turned(rate: float, since: int) -> float:
 
 @kernel
 def elliptic_states(orbits: Ellipses, since: Any, positions: Any, velocities: Any) -> None:
-    """As `circular_states`, for ellipses whose perigee turns too; velocity is the derivative."""
+    """Propagate elliptical orbits, with drifting node and perigee, to `since` ns after the epoch.
+
+    Fills `positions` (km) and `velocities` (km/s), each of shape (instants, satellites, 3). The
+    velocity is the exact derivative of the position.
+    """
     for i in range(orbits.axis_km.size):
         a = orbits.axis_km[i]
         e = orbits.eccentricity[i]
@@ -125,7 +143,7 @@ def elliptic_states(orbits: Ellipses, since: Any, positions: Any, velocities: An
             sw = math.sin(perigee)
             cn = math.cos(node)
             sn = math.sin(node)
-            # In the orbit's plane, from the node: p along it, q a quarter turn ahead.
+            # In-plane coordinates: p points to the ascending node, and q is 90 degrees ahead of it.
             x = a * (ca - e)
             y = b * sa
             p = cw * x - sw * y
@@ -144,7 +162,10 @@ def elliptic_states(orbits: Ellipses, since: Any, positions: Any, velocities: An
 
 @inner
 def kepler(mean: float, e: float) -> float:
-    """The eccentric anomaly of a mean anomaly in [0, 2 pi): Newton's steps, to 1e-14 rad."""
+    """Solve Kepler's equation for the eccentric anomaly by Newton's method, to 1e-14 rad.
+
+    `mean` is the mean anomaly in [0, 2 pi), and `e` is the eccentricity.
+    """
     anomaly = mean + (e if mean < math.pi else -e)
     for _ in range(KEPLER_STEPS_MAX):
         step = (anomaly - e * math.sin(anomaly) - mean) / (1.0 - e * math.cos(anomaly))

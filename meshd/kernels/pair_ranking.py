@@ -1,7 +1,8 @@
-"""Ranks laser pairs: which last all around their orbits, and how good they are.
+"""Filtering and ranking of the satellite pairs that can hold a laser link for whole orbits.
 
-For two circular orbits the cosine between the satellites is A + B cos(2 u + phase), where A and B
-follow from one state of each; so their range is known over the whole orbit.
+For two circular orbits, the cosine of the angle between the satellites is A + B cos(2 u + phase),
+where u is the angle travelled along the orbit. A and B follow from one position and velocity of
+each satellite, so the distance between them is known for the whole orbit.
 """
 
 from __future__ import annotations
@@ -20,14 +21,25 @@ ByteArray: TypeAlias = NDArray[np.int8]
 KeyArray: TypeAlias = NDArray[np.uint64]
 
 AHEAD = 0
+"""The laser terminal that faces forward along the satellite's orbit."""
+
 BEHIND = 1
+"""The laser terminal that faces backward along the satellite's orbit."""
+
 EAST = 2
+"""The laser terminal that faces orbital planes whose ascending node lies further east."""
+
 WEST = 3
-"""A satellite's terminals, by the side they look to."""
+"""The laser terminal that faces orbital planes whose ascending node lies further west."""
 
 
 class Orbits(NamedTuple):
-    """Each satellite at one instant: unit vectors (n, 3), radius (km), mean motion (rad/s)."""
+    """The orbit of each satellite at one instant, approximated as a circle.
+
+    `out` (radial), `along` (along-track) and `normal` are unit vectors of shape (satellites, 3).
+    `motion_rad_s` is the mean motion. All arrays except that one may have an extra leading time
+    axis.
+    """
 
     out: FloatArray
     along: FloatArray
@@ -37,38 +49,47 @@ class Orbits(NamedTuple):
 
 
 class PairCriteria(NamedTuple):
-    """The limits for a lasting pair, and what is best within them."""
+    """The limits that a long-lived laser pair must meet, and the preferences that rank pairs."""
 
     grazing_radius_km: float
+    """Minimum distance of the beam from the Earth's centre."""
     range_max_km: float
     range_min_km: float
     mean_range_max_km: float
+    """Maximum distance between the two satellites, averaged over an orbit."""
     sight_margin_km: float
+    """Safety margin subtracted from the longest unobstructed line of sight."""
     held_s: float
-    """How long before and after its instant a pair must stay in sight."""
+    """Time before and after the evaluated instant for which a pair must stay in view."""
     slew_rad_s: float
     ring_km: float
+    """Preferred length of a link along an orbital plane."""
     side_km: float
+    """Preferred length of a link between orbital planes."""
     bin_km: float
+    """Width of the bins in which deviations from the preferred geometry are ranked."""
     slow_km_h: float
+    """Along-track drift rate below which a pair is in the best of three drift classes."""
     quick_km_h: float
-    """Pairs that drift apart slower than `slow` come first, then those slower than `quick`."""
+    """Along-track drift rate at or above which a pair is in the worst of three drift classes."""
 
 
 class RankedPairs(NamedTuple):
-    """Candidates that last: their order (least first), and i's side for j."""
+    """Candidate laser pairs (i, j) that stay in view of each other, as parallel arrays."""
 
     i: IntArray
     j: IntArray
     key: KeyArray
+    """The sort key of each pair. A lower key is better."""
     side: ByteArray
+    """The terminal of satellite i that faces j: `AHEAD`, `BEHIND`, `EAST` or `WEST`."""
 
 
 @inner
 def mix(i: int, j: int) -> np.uint64:
-    """A hash of a pair, to break ties independently of positions.
+    """Return a 64-bit hash of two satellite indices, to break ties independently of positions.
 
-    Multipliers and shifts of SplitMix64 (Steele et al., 2014).
+    The multipliers and shifts are those of SplitMix64 (Steele et al., 2014).
     """
     x = np.uint64(i) * np.uint64(0x9E3779B97F4A7C15) ^ np.uint64(j) * np.uint64(0xC2B2AE3D27D4EB4F)
     x = (x ^ (x >> np.uint64(30))) * np.uint64(0xBF58476D1CE4E5B9)
@@ -78,7 +99,7 @@ def mix(i: int, j: int) -> np.uint64:
 
 @kernel
 def hashes(i: IntArray, j: IntArray) -> KeyArray:
-    """`mix` of many pairs."""
+    """Return the 64-bit tie-breaking hash (`mix`) of each pair of satellite indices (i, j)."""
     numbers = np.empty(i.size, np.uint64)
     for row in range(i.size):
         numbers[row] = mix(i[row], j[row])
@@ -92,7 +113,14 @@ def _row(table: FloatArray, i: int) -> tuple[float, float, float]:
 
 @inner
 def _angles(orbits: Orbits, i: int, j: int) -> tuple[float, float, float, float, float]:
-    """Mean and swing of the cosine, lead and tilt (rad), and whether j's node lies east of i's."""
+    """Return the relative geometry of the orbits of satellites i and j.
+
+    Returns:
+        The mean and the amplitude, over an orbit, of the cosine of the angle between the
+            satellites; the along-track lead of j and the tilt between the planes, both
+            approximately in radians; and a number that is positive if j's ascending node lies east
+            of i's.
+    """
     pi = _row(orbits.out, i)
     pj = _row(orbits.out, j)
     qi = _row(orbits.along, i)
@@ -112,12 +140,13 @@ def _angles(orbits: Orbits, i: int, j: int) -> tuple[float, float, float, float,
 
 @inner
 def _depth(radius_km: float, grazing_km: float) -> float:
+    """Return the length in km of the tangent from an orbit to the sphere that beams must clear."""
     return math.sqrt(max(radius_km * radius_km - grazing_km * grazing_km, 0.0))
 
 
 @inner
 def _lasts(orbits: Orbits, criteria: PairCriteria, i: int, j: int) -> bool:
-    """Whether a pair stays in view, within range and slow enough all around the orbit."""
+    """Return whether a pair meets the visibility, range and slew limits throughout its orbit."""
     mean, swing, _, _, _ = _angles(orbits, i, j)
     ri = orbits.radius_km[i]
     rj = orbits.radius_km[j]
@@ -134,13 +163,16 @@ def _lasts(orbits: Orbits, criteria: PairCriteria, i: int, j: int) -> bool:
     sight = _depth(ri, graze) + _depth(rj, graze) - criteria.sight_margin_km
     if longest >= min(sight, criteria.range_max_km) or shortest <= criteria.range_min_km:
         return False
-    # Neighbours approach at no more than the orbital rate times their longest range.
+    # The relative speed of two neighbours is at most the mean motion times their maximum distance.
     return bool(orbits.motion_rad_s[i] * longest <= criteria.slew_rad_s * shortest)
 
 
 @inner
 def _rank(orbits: Orbits, criteria: PairCriteria, i: int, j: int) -> tuple[int, int]:
-    """A pair's place before ties (drift class, then how far from best), and i's side for j."""
+    """Return a pair's rank (lower is better) and the terminal of satellite i that faces j.
+
+    Pairs are ranked by drift class, then by their binned deviation from the preferred geometry.
+    """
     mean, _, lead, tilt, east = _angles(orbits, i, j)
     ri = orbits.radius_km[i]
     rj = orbits.radius_km[j]
@@ -159,6 +191,7 @@ def _rank(orbits: Orbits, criteria: PairCriteria, i: int, j: int) -> tuple[int, 
 
 @kernel
 def _at(references: Orbits, phase: int) -> Orbits:
+    """Select the orbits at one reference time from `references`, which has a leading time axis."""
     return Orbits(
         references.out[phase],
         references.along[phase],
@@ -172,9 +205,14 @@ def _at(references: Orbits, phase: int) -> Orbits:
 def rank_pairs(
     orbits: Orbits, references: Orbits, criteria: PairCriteria, i: IntArray, j: IntArray
 ) -> RankedPairs:
-    """The candidates (i < j) that last, with their keys: rank, then a hash of the two.
+    """Keep the pairs (i < j) that can hold a long-lived link, and compute their sort keys.
 
-    `references` has a leading axis of phases. The hash of a pair selects its phase.
+    A key orders by rank, then by a hash of the pair. The result keeps the order of the input.
+
+    Args:
+        orbits: The orbits at the instant for which the limits are checked.
+        references: The orbits at several reference times, along a leading axis. Each pair is ranked
+            at the one time that its hash selects.
     """
     phases = references.out.shape[0]
     count = i.size
@@ -200,9 +238,9 @@ def rank_pairs(
 
 @kernel
 def replaced(old: RankedPairs, satellite: int, new: RankedPairs) -> RankedPairs:
-    """Candidates in order of (key, i, j), with new ones for those of a satellite.
+    """Return the candidate pairs `old` with all pairs of one satellite replaced by `new`.
 
-    `new` is in that order too.
+    Both inputs must be sorted by (key, i, j), and so is the result.
     """
     size = old.i.size + new.i.size
     ranked = RankedPairs(

@@ -1,7 +1,8 @@
-"""A hint to the processor that a place in memory will soon be read.
+"""A software prefetch intrinsic for kernels, which tells the CPU what will be read soon.
 
-A search over a million sites waits for memory at nearly every step, since the addresses depend on
-what it reads. But it knows the sites of the next steps.
+A search over a million sites stalls on memory at nearly every step, because each address depends on
+data that was just read. However, its queue shows which sites come next, so their data can be
+prefetched.
 """
 
 from __future__ import annotations
@@ -11,10 +12,14 @@ from functools import cached_property
 from typing import Any, cast
 
 FAR_APART = 1 << 15
-"""Sites from which on arrays outgrow the cache of a core; below, hints cost more than they save."""
+"""Number of sites above which searches prefetch, because their arrays outgrow a core's cache.
+
+For smaller graphs, prefetching costs more than it saves.
+"""
 
 
 def _fetch(_context: Any, array: Any, index: Any) -> Any:
+    """Define the Numba intrinsic that emits `llvm.prefetch` for `array[index]`."""
     from llvmlite import ir  # type: ignore[import-untyped]
     from numba import types
     from numba.core import cgutils
@@ -33,9 +38,9 @@ def _fetch(_context: Any, array: Any, index: Any) -> Any:
         shape = ir.FunctionType(ir.VoidType(), [byte, number, number, number])
         hint = builder.module.declare_intrinsic("llvm.prefetch", [byte], shape)
         entry = builder.bitcast(entry, byte)
-        for line in range(kind.ndim):  # a row of a table lies in two lines of the cache
+        for line in range(kind.ndim):  # a table row spans two cache lines
             place = builder.gep(entry, [cgutils.intp_t(64 * line)])
-            # To read, kept as close as can be, as data.
+            # The arguments mean: for reading, maximum temporal locality, data cache.
             builder.call(hint, (place, number(0), number(3), number(1)))
         return context.get_dummy_value()
 
@@ -43,7 +48,7 @@ def _fetch(_context: Any, array: Any, index: Any) -> Any:
 
 
 class _Fetch:
-    """Stands for the intrinsic in kernels; Numba is imported when it compiles one."""
+    """A lazy proxy for the prefetch intrinsic, which imports Numba only to compile a kernel."""
 
     @cached_property
     def _numba_type_(self) -> Any:
@@ -57,4 +62,7 @@ class _Fetch:
 
 
 fetch = cast("Callable[[Any, int], None]", _Fetch())
-"""Bring an entry of a column, or a row of a table, into the cache; harmless out of bounds."""
+"""Prefetch `array[index]`, an element or a table row, into the CPU cache, from within a kernel.
+
+An index that is out of bounds is harmless.
+"""

@@ -1,8 +1,10 @@
-"""Margins of links: at least 0 while geometry allows a link, -inf without a state.
+"""Link margins: numbers that are non-negative exactly while geometry allows a link.
 
-A margin is the least of several: clearance of the beam over the grazing sphere and range left
-(km), sine of the latitude left, cosine between the beam and the Sun left, turning rate left
-(rad/s), sine of the elevation left. Only its sign and its course near 0 mean anything.
+A laser's margin is the minimum of the slack in each of its limits: the beam's clearance above the
+atmosphere (km), the range (km), the sine of the latitude, the cosine of the angle to the Sun, and
+the slew rate (rad/s). A ground link's margin is the slack in the sine of its elevation, or in its
+range. The units differ, so only the sign of a margin and its behaviour near 0 are meaningful. The
+margin is -inf if a site's position is unknown.
 """
 
 from __future__ import annotations
@@ -18,32 +20,44 @@ from meshd.kernels import inner, kernel, part
 FloatArray: TypeAlias = NDArray[np.float64]
 Vector: TypeAlias = tuple[float, float, float]
 
-EARTH_TURN_RAD_S = 7.292115e-5  # WGS 84
+EARTH_TURN_RAD_S = 7.292115e-5
+"""The Earth's rotation rate according to WGS 84."""
 
 IN_PLANE = 0
+"""The link kind of a laser between two satellites in the same orbital plane."""
+
 CROSS = 1
+"""The link kind of a laser between satellites in different orbital planes."""
+
 GROUND = 2
-"""Kinds of pair: a laser along a plane, a laser between planes, a satellite and a station."""
+"""The link kind of a radio link between a satellite and a ground station."""
 
 
 class Scene(NamedTuple):
-    """All sites and the Sun at the knots `first + k * step_ns`: km, km/s, unit vectors."""
+    """The inputs of the visibility kernels: all sites and the Sun, sampled at regular instants.
+
+    The k-th sample, or knot, is at the instant `first + k * step_ns`.
+    """
 
     first: int
     step_ns: int
     positions: FloatArray
-    """(knots, sites, 3), satellites first, then stations."""
+    """Inertial positions in km, of shape (knots, sites, 3), with satellites before stations."""
     velocities: FloatArray
+    """Inertial velocities in km/s, of shape (knots, sites, 3)."""
     zeniths: FloatArray
-    """(knots, stations, 3)."""
+    """Unit vectors that point straight up at each station, of shape (knots, stations, 3)."""
     sun: FloatArray
-    """(knots, 3), towards the Sun; unused while `cos_sun` is 2."""
+    """Unit vectors towards the Sun, of shape (knots, 1, 3). Unused without Sun exclusion."""
     pace_km: FloatArray
-    """(sites,), `ground_steps_km` of the positions."""
+    """An upper bound on each site's movement per step relative to the ground, of shape (sites,)."""
 
 
 class LinkConstraints(NamedTuple):
-    """The limits of links. A sine or cosine of 2, and infinity, are no limit."""
+    """The geometric limits of a link policy, in the form that the visibility kernels take.
+
+    A limit is disabled by a sine or cosine of 2, or by an infinite range or slew rate.
+    """
 
     grazing_radius_km: float
     range_max_km: float
@@ -57,10 +71,11 @@ class LinkConstraints(NamedTuple):
 
 @kernel
 def ground_steps_km(positions: FloatArray, step_s: float) -> FloatArray:
-    """The furthest that each site goes from one knot to the next over the ground, (sites,) km.
+    """Return an upper bound on how far each site moves per step relative to the rotating Earth.
 
-    At most the way in space and the turn of the ground below. Infinite for sites without a state at
-    some knot.
+    The bound is the site's longest inertial step plus the distance that the Earth's rotation adds.
+    `positions` has shape (knots, sites, 3), and the result has shape (sites,), both in km. A site
+    with any unknown position gets infinity.
     """
     sites = positions.shape[1]
     moved2 = np.zeros(sites)
@@ -78,7 +93,7 @@ def ground_steps_km(positions: FloatArray, step_s: float) -> FloatArray:
             all2[site] = all2[site] + step2
             out2[site] = max(out2[site], q[0] * q[0] + q[1] * q[1])
     furthest = np.sqrt(moved2) + EARTH_TURN_RAD_S * step_s * np.sqrt(out2)
-    furthest[~np.isfinite(all2)] = np.inf  # NaN stays in a sum
+    furthest[~np.isfinite(all2)] = np.inf  # a sum propagates NaN
     return furthest
 
 
@@ -94,7 +109,11 @@ def minus(a: Vector, b: Vector) -> Vector:
 
 @part
 def along(p0: float, p1: float, v0: float, v1: float, u: float, h: float) -> float:
-    """The cubic through two knots, as `Trajectory` has it."""
+    """Interpolate one coordinate at the fraction `u` of a step, by a cubic Hermite spline.
+
+    `p0` and `p1` are its values at the two ends, `v0` and `v1` its rates, and `h` is the step in
+    seconds. The arithmetic matches that of `Trajectory`.
+    """
     m0 = v0 * h
     m1 = v1 * h
     d = p1 - p0
@@ -103,6 +122,7 @@ def along(p0: float, p1: float, v0: float, v1: float, u: float, h: float) -> flo
 
 @inner
 def _speed(p0: float, p1: float, v0: float, v1: float, u: float, h: float) -> float:
+    """Return the time derivative of the cubic Hermite spline that `along` evaluates."""
     m0 = v0 * h
     m1 = v1 * h
     d = p1 - p0
@@ -111,7 +131,7 @@ def _speed(p0: float, p1: float, v0: float, v1: float, u: float, h: float) -> fl
 
 @inner
 def place(scene: Scene, site: int, k: int, u: float) -> Vector:
-    """Position of a site (km) a part `u` of a step after knot `k`."""
+    """Return a site's position in km at the fraction `u` of the step after sample `k`."""
     p = scene.positions
     v = scene.velocities
     if u == 0.0:
@@ -126,7 +146,7 @@ def place(scene: Scene, site: int, k: int, u: float) -> Vector:
 
 @inner
 def motion(scene: Scene, site: int, k: int, u: float) -> Vector:
-    """Velocity of a site (km/s), the slope of `place`."""
+    """Return a site's velocity in km/s at the fraction `u` of the step after sample `k`."""
     p = scene.positions
     v = scene.velocities
     if u == 0.0:
@@ -141,7 +161,10 @@ def motion(scene: Scene, site: int, k: int, u: float) -> Vector:
 
 @inner
 def _between(table: FloatArray, row: int, k: int, u: float) -> Vector:
-    """A slow unit vector between knots, turning about the Earth's axis: its height stays."""
+    """Interpolate a unit vector that rotates slowly about the Earth's axis, such as a zenith.
+
+    The interpolation is linear, with x and y rescaled to keep the vector's distance from the axis.
+    """
     x = table[k, row, 0]
     y = table[k, row, 1]
     z = table[k, row, 2]
@@ -158,12 +181,16 @@ def _between(table: FloatArray, row: int, k: int, u: float) -> Vector:
 
 @inner
 def _blinding(limits: LinkConstraints, at: Vector, beam: Vector, sun: Vector) -> float:
-    """The margin of the Sun beside a beam (unit) from a position."""
+    """Return the Sun exclusion margin of a terminal at position `at` that points along `beam`.
+
+    The margin is negative if the Sun is too close to the beam and the Earth does not hide it.
+    `beam` and `sun` are unit vectors.
+    """
     left = limits.cos_sun - dot(beam, sun)
     if left < 0.0:
         towards = dot(at, sun)
         if towards < 0.0 and dot(at, at) - towards * towards < limits.earth_radius_km**2:
-            return 1.0  # the Earth is before the Sun
+            return 1.0  # the Earth hides the Sun
     return left
 
 
@@ -175,6 +202,7 @@ def _laser(
     cross: bool,
     when: tuple[int, float],
 ) -> float:
+    """Return the margin of a laser link: the smallest slack in any of its geometric limits."""
     k, u = when
     p = place(scene, ends[0], k, u)
     q = place(scene, ends[1], k, u)
@@ -205,7 +233,12 @@ def _laser(
 
 @inner
 def elevation_margin(limits: LinkConstraints, away: Vector, up: Vector) -> float:
-    """The margin of a satellite `away` from a station whose zenith is `up`."""
+    """Return the margin of a ground link, which is non-negative if the link is possible.
+
+    `away` is the vector from the station to the satellite in km, and `up` is the station's zenith.
+    The margin is the slack in range (km) if a maximum ground range is set, and the slack in the
+    sine of the elevation otherwise.
+    """
     range_km = math.sqrt(dot(away, away))
     if limits.ground_range_max_km < math.inf:
         return limits.ground_range_max_km - range_km
@@ -226,7 +259,11 @@ def _ground(
 def margin_at(
     scene: Scene, limits: LinkConstraints, ends: tuple[int, int], kind: int, when: tuple[int, float]
 ) -> float:
-    """The margin of a pair of sites (`a`, `b`) a part of a step after a knot, `when` = (k, u)."""
+    """Return the link margin of the two sites `ends`, which is non-negative if they can link.
+
+    `when` is (k, u): the fraction u of the step after sample k. The result is -inf if a position is
+    unknown.
+    """
     if kind == GROUND:
         margin = _ground(scene, limits, ends, when)
     else:

@@ -148,9 +148,7 @@ class PairSelections:
         return self._blocks[number]
 
     def changed(self, sky: Sky, satellite: int) -> PairSelections:
-        """Return a copy whose cached blocks are updated for one satellite's new elements
-        in `sky`.
-        """
+        """Return a copy with the cached blocks updated for one satellite's new elements."""
         other = PairSelections(sky, self._policy)
         other._blocks = {
             number: reselect_pairs(block, number, sky, self._policy, satellite)

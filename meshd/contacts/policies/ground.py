@@ -30,9 +30,7 @@ The reset lets a node compute the selection without knowing the station's earlie
 
 
 def ground_site_pairs(satellites: IntArray, stations: IntArray) -> SitePairs:
-    """Return every (satellite, station) pair, ordered by satellite. Both inputs are site
-    indices.
-    """
+    """Return every (satellite, station) pair of the given site indices, ordered by satellite."""
     a = np.repeat(satellites, stations.size)
     b = np.tile(stations, satellites.size)
     return SitePairs(a, b, np.full(a.size, GROUND, np.int8))

@@ -180,9 +180,7 @@ class NearestPairs:
         return min(2 * math.sqrt(max(square, 0.0)), policy.isl_range_max_km or math.inf) + 1.0
 
     def _samples_in_view(self, pairs: IntArray, span: Span) -> IntArray:
-        """Count the consecutive samples, from the start of `span`, at which each pair is
-        in view.
-        """
+        """Count the consecutive samples from the start of `span` in which each pair is in view."""
         n = self._satellites
         length = span[1] - span[0]
         count = np.zeros(pairs.size, dtype=np.int64)
