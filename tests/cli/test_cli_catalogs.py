@@ -76,11 +76,11 @@ def test_stale_elements_are_warned_about_with_their_cost(catalog: Path) -> None:
         "oldest": "SAT 1",
     }
     assert "240 satellites above 420 km are 2.5 days from their epoch" in stale.err
-    assert "off by about 10 km along the track, 1 in 20 by 140 km" in stale.err
+    assert "expect about 10 km of along-track error, 140 km for 1 in 20" in stale.err
     assert stale.json["warnings"]
     month_old = meshd(*command, "--from", "2026-02-01T00:00:00Z")
     assert (
-        "the place of a satellite on its orbit is unknown" in month_old.err
+        "a satellite's position along its orbit is unknown" in month_old.err
         and "13 km" not in month_old.err
     )
 

@@ -142,7 +142,7 @@ def test_neither_client_nor_worker_reads_weights_outside_the_folder(
     (tmp_path / "inner").mkdir()
     (tmp_path / "inner/m.onnx").write_bytes(model.SerializeToString())
     assert "outside its folder" in job(tmp_path / "inner", "validate").out
-    with pytest.raises(MeshError, match="does not take"):
+    with pytest.raises(MeshError, match="cannot load the model"):
         runner.load_session(tmp_path / "inner/m.onnx")
 
 

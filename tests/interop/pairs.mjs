@@ -1,4 +1,4 @@
-// "Who sent it" in section 3 of docs/reference/protocol.md: the key that two nodes have in common.
+// "Source authentication" in section 3 of docs/reference/protocol.md: the key that two nodes have in common.
 import {
   createCipheriv, createHash, createHmac, createPrivateKey, createPublicKey, diffieHellman, hkdfSync
 } from 'node:crypto'

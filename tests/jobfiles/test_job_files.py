@@ -236,7 +236,7 @@ def test_the_contents_of_files_are_checked(folder: Path) -> None:
     path = write(folder, text)
     reported = faults(path)
     expected = (
-        *("onnxruntime does not take", "no WebAssembly module", "needs 'images' (uint8)"),
+        *("onnxruntime cannot load", "not a WebAssembly module", "needs 'images' (uint8)"),
         *("is uint8, not float64", "has the shape N x 64, not"),
     )
     for line, message in zip(reported, expected, strict=True):
@@ -247,7 +247,7 @@ def test_the_contents_of_files_are_checked(folder: Path) -> None:
     ("wat", "message"),
     [
         ('(func (export "_started")) (memory (export "_start") 1)', 'exports no function "_start"'),
-        (f'(import "env" "foo" (func)) {START}', "`env::foo` has not been defined; there is WASI"),
+        (f'(import "env" "foo" (func)) {START}', "`env::foo` has not been defined; only WASI"),
         (f'(import "wasi_snapshot_preview1" "fd_read" (func)) {START}', "incompatible import type"),
     ],
 )
@@ -264,7 +264,7 @@ def test_too_few_rows_for_the_shards_are_reported_with_other_faults(folder: Path
     np.save(folder / "x.npy", np.zeros((1_797, 64)))
     for model, message in (
         ("digits.onnx", "uint8, not float64"),
-        ("text.txt", "not take the model"),
+        ("text.txt", "cannot load the model"),
     ):
         file = write(folder, f'shards = 5000\nmodel = "{model}"\ninput = "x.npy"\n')
         too_few_rows, type_fault = faults(file)

@@ -119,7 +119,7 @@ def test_geometry_gives_a_reason_exactly_where_there_is_no_contact(
         (LinkPolicy(isl_range_max_km=3_000), r"out of range: 4\d\d\d km, at most 3000"),
         (LinkPolicy(grazing_altitude_km=600), r"the beam would pass \d+ km over the ground"),
         (LinkPolicy(slew_max_deg_s=0.001), r"the beam turns 0\.\d+ degrees a second"),
-        (LinkPolicy(sun_exclusion_deg=179), r"the Sun stands \d+\.\d degrees beside the beam"),
+        (LinkPolicy(sun_exclusion_deg=179), r"the Sun is \d+\.\d degrees from the beam"),
     ],
 )
 def test_lasers_that_geometry_forbids(policy: LinkPolicy, why: str) -> None:
@@ -133,7 +133,7 @@ def test_reasons_of_the_policy() -> None:
     grid = policy_for(sky)
     plan = build_plan(sky, grid, T0, T0 + MINUTE)
     geometry = LinkGeometry.of(sky, grid, T0)
-    assert "no neighbours in the grid" in str(why_unlinked(plan, geometry, 0, 2, T0))
+    assert "not neighbours in the grid" in str(why_unlinked(plan, geometry, 0, 2, T0))
     assert "Earth is between" in str(why_unlinked(plan, geometry, 0, 11, T0))
     assert why_unlinked(plan, geometry, 0, 1, T0) is None
     near = LinkPolicy(isl="nearest", terminals=2)
@@ -152,7 +152,7 @@ def test_other_contacts_end_by_the_choice_of_a_peer_or_by_old_elements() -> None
     joining = LinkGeometry.of(sky, LinkPolicy(isl="fitted", age_margin=True), T0 + 30 * SECOND)
     assert why_ended(joining, 0, 1) == "another peer was chosen"
     aged = LinkGeometry.of(sky, LinkPolicy(isl="fitted", age_margin=True), T0 + 7 * SECOND)
-    assert why_ended(aged, 0, 1) == "elements so old leave no more of it sure"
+    assert why_ended(aged, 0, 1) == "it was shortened because the orbital elements are old"
     plan = build_plan(sky, policy_for(sky), T0, T0 + SECOND)
     above = next(contact.peer for contact in plan.contacts_of(66))
     held = LinkGeometry.of(sky, LinkPolicy(ground="highest", min_elevation_deg=8.2), T0)
@@ -164,7 +164,7 @@ def test_a_later_contact_is_announced_and_unconnected_sites_have_no_route() -> N
         ("satellite",) * 3, [(0, 1, 0, 100), (1, 2, 2 * SECOND, 3 * SECOND)], 5
     )
     assert why_unlinked(plan, None, 1, 2, 0) == "its contact begins in 2.0 s"
-    assert why_unlinked(plan, None, 0, 2, 0) == "the plan has no contact of them"
+    assert why_unlinked(plan, None, 0, 2, 0) == "the plan has no contact between them"
     explanation = explain_route(plan, (0, 2), 0, lambda at: None)
     assert explanation.route is None and explanation.shortcuts == ()
     assert [(hop.to, hop.wait_ns, hop.light_ns) for hop in explanation.arrival] == [

@@ -315,7 +315,7 @@ def test_a_plain_function_gets_the_world(tmp_path: Path):
             SCRIPT.replace(
                 "await mesh.heal()", "import types; await types.coroutine(lambda: (yield))()"
             ),
-            "awaits nothing",
+            "may only await calls on its mesh",
         ),
         (SCRIPT.replace('"duration": "60s"', '"duraton": "60s"'), "did you mean duration"),
     ],
