@@ -53,7 +53,7 @@ def test_a_first_mesh_is_joined_and_put_to_work(browser: Browser, tmp_path: Path
         visit(browser, address, refusals=1) as page,
     ):
         why = expect(page.locator("#why"))
-        why.to_contain_text("This mesh has no sky")
+        why.to_contain_text("This mesh has no constellation")
         page.get_by_label("Address").fill(meshd("id", "--address", home=tmp_path / "b").out)
         click(page, "Connect")
         wait(page, "meshd.snapshot.standing.length == 1")
@@ -74,7 +74,7 @@ def test_a_first_mesh_is_joined_and_put_to_work(browser: Browser, tmp_path: Path
         page.click("#lanes canvas", position={"x": x, "y": 8})
         why.to_contain_text(f"{MARKUP}, chosen")
         with visit(browser, other) as second:
-            expect(second.locator("#why")).to_contain_text("Jobs of others that it ran shards for")
+            expect(second.locator("#why")).to_contain_text("Remote jobs that ran shards here")
             click_between(second, MARKUP)
             expect(second.locator("#why")).to_contain_text(
                 re.compile(r"Charge\d+%Temperature-?\d+ °C")

@@ -1,4 +1,4 @@
-"""The page shows a served model, its client and its hand-over."""
+"""The page shows a served model, its client and its handover."""
 
 from __future__ import annotations
 
@@ -26,5 +26,5 @@ def test_a_model_is_shown_as_it_moves(browser: Browser, tmp_path: Path) -> None:
             assert meshd("serve", str(DIGITS / "digits.onnx"), "--on", "b,a", home=a).code == 0
             assert len(list(Mesh(a).infer("digits", np.zeros((3, 64))))) == 3
             expect(page.get_by_label("Clients of digits")).to_contain_text("3 answersfrom b")
-        expect(page.get_by_label("Hand-overs of digits")).to_contain_text("b to a")
-        expect(page.get_by_label("Services")).to_contain_text("digitsa1 hand-over")
+        expect(page.get_by_label("Handovers of digits")).to_contain_text("b to a")
+        expect(page.get_by_label("Services")).to_contain_text("digitsa1 handover")

@@ -56,7 +56,7 @@ export async function ask(path, query = {}) {
   if (!session.answers)
     return (await request("GET", `${path}?${new URLSearchParams(query)}`)).json();
   const answer = session.answers.get(JSON.stringify([path, ...Object.values(query)]));
-  if (!answer) throw Error("This page does not hold that; meshsim view RUN answers it.");
+  if (!answer) throw Error("This report does not include that. To see it, run: meshsim view RUN");
   return answer;
 }
 

@@ -137,7 +137,7 @@ function TimeControls({ jump }) {
             <button class="go" onClick={() => showJob(id)}>
               <i style={{ background: jobs[job.colour % jobs.length] }} />
               {jobName(id).slice(0, 16)}
-              {job.origin === "guest" && " (for another)"}
+              {job.origin === "guest" && " (remote job)"}
             </button>
           </li>
         ))}

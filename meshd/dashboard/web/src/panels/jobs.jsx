@@ -8,7 +8,8 @@ import { Action, Go, List, Row, useTask } from "./parts.jsx";
 
 const explanations = new AnswerCache(20);
 const jobPath = (job, more) => `/v1/jobs/${encodeURIComponent(job)}/${more}`;
-const GUEST = "Run here for another daemon, which has its logs, results and reasons.";
+const GUEST =
+  "Another daemon coordinates this job, and has its logs, results and placement details.";
 
 export const progressOf = (job) =>
   `${isLive() ? "" : "in the end "}${job.status}, ${whole(job.counts.delivered ?? 0)} of ${whole(job.shards)}`;
@@ -150,7 +151,7 @@ export function ShardPanel() {
         )}
       />
       <List
-        title="No candidates"
+        title="Not candidates"
         items={value?.others ?? []}
         row={(each) => <Row title={each.name}>{each.why}</Row>}
       />

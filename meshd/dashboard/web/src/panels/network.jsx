@@ -11,7 +11,7 @@ const LIGHT_KM_MS = 299.792458;
 const BASIS = {
   plan: "Predicted over all satellites, with or without a daemon",
   members: "Predicted over the nodes that are alive",
-  standing: "Predicted from the standing links of now",
+  standing: "Predicted from the current standing links",
 };
 
 const positionOf = ({ frame }, key) =>
@@ -147,11 +147,12 @@ export function RoutePanel({ route, snapshot }) {
 
 // A report has no server to ask, and says what the page can see for itself.
 function whyLinked(snapshot, [a, b], state) {
-  if (snapshot.link(a, b)?.standing) return "A standing link: it stays whatever a plan says.";
+  if (snapshot.link(a, b)?.standing)
+    return "A standing link, which does not depend on the contact plan.";
   if (![a, b].every((key) => snapshot.frame.index.has(key)))
-    return "No plan has both, and no standing link joins them: meshd connect makes one.";
+    return "They are not both in the contact plan. To link them, use meshd connect.";
   const [p, q] = [a, b].map((key) => positionOf(snapshot, key));
-  if (session.answers && state !== "Not linked") return "The plan has a contact of them.";
+  if (session.answers && state !== "Not linked") return "The plan has a contact between them.";
   if (session.answers && p && distanceToSegment([0, 0, 0], p, q) < 0.996)
     return "The Earth is between them.";
   const { value, error } = reasonsOf([a, b], view.t, [state, moment()]);
@@ -208,7 +209,7 @@ export function PairPanel({ snapshot }) {
 
 function whereabouts(snapshot, key) {
   const p = positionOf(snapshot, key);
-  if (!p || Number.isNaN(p[0])) return "No place in a sky";
+  if (!p || Number.isNaN(p[0])) return "No position in a constellation";
   const angle = (radians, sides) =>
     `${Math.abs((radians * 180) / Math.PI).toFixed(0)}° ${sides[+(radians < 0)]}`;
   const place = `${angle(Math.asin(p[2] / Math.hypot(...p)), "NS")}, ${angle(Math.atan2(p[1], p[0]), "EW")}`;

@@ -67,7 +67,7 @@ export function Overview({ snapshot }) {
       </p>
       {isLive() && !has_orbits && (
         <p class="next">
-          <b>This mesh has no sky.</b> For a globe, stop the daemon and give it one:
+          <b>This mesh has no constellation.</b> For a globe, restart the daemon with one:
           <samp>meshd up --constellation iridium --stations London,Sydney --city London</samp>
         </p>
       )}
@@ -97,7 +97,7 @@ export function Overview({ snapshot }) {
         )}
       />
       <List
-        title="Jobs of others that it ran shards for"
+        title="Remote jobs that ran shards here"
         items={guests}
         row={([id]) => <Row title={job(id)} />}
       />
@@ -114,7 +114,7 @@ export function Overview({ snapshot }) {
         row={(pair) => named(pair.map((i) => snapshot.names[i]))}
       />
       <List
-        title={me ? "Nodes and their slots, of others from gossip" : "Nodes"}
+        title={me ? "Nodes and their slots, as last reported" : "Nodes"}
         items={nodes}
         row={(node) => (
           <Row

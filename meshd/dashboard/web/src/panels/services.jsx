@@ -4,7 +4,7 @@ import { models, services } from "../mesh.js";
 import { goTo } from "../view.js";
 import { Go, List, Row } from "./parts.jsx";
 
-const WHY = { begun: "first", left: "the one before left", lost: "the one before was lost" };
+const WHY = { begun: "first", left: "the previous node left", lost: "the previous node was lost" };
 
 const seconds = (time) => Date.parse(time) / 1000;
 
@@ -33,13 +33,13 @@ function Model({ model, node }) {
         row={(row) => (
           <Row title={node(row.node_name)} value={count(row.answers, "answer")}>
             {row.served_by && `from ${row.served_by}; `}
-            {count(row.hand_overs, "hand-over")}
+            {count(row.hand_overs, "handover")}
             {row.hand_overs > 0 && `, the longest gap ${whole(Math.round(row.gap_ms_max))} ms`}
           </Row>
         )}
       />
       <List
-        title={`Hand-overs of ${model.name}`}
+        title={`Handovers of ${model.name}`}
         items={model.hand_overs.filter((row) => row.before).reverse()}
         row={(row) => (
           <Row
@@ -69,10 +69,10 @@ export function Services({ snapshot }) {
         items={[...running, ...elsewhere]}
         row={(each) =>
           each.keeper ? (
-            <Row title={each.name} value={["kept by ", node(each.keeper)]} />
+            <Row title={each.name} value={["controlled by ", node(each.keeper)]} />
           ) : (
             <Row title={each.service} value={node(each.node_name)} bad={each.code}>
-              {each.message || count(each.hand_overs, "hand-over")}
+              {each.message || count(each.hand_overs, "handover")}
               {each.next_name && `; next: ${each.next_name}`}
             </Row>
           )
