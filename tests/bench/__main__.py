@@ -1,8 +1,8 @@
-"""What things cost here, beside other libraries, in one run: `make bench`.
+"""The entry point of `make bench`, which measures meshd and its baselines on this machine.
 
-`make bench ARGS='routes wire'` measures those subjects alone, ARGS=large 10,000 whole nodes. Each
-figure is the median of several runs on this machine, now; trust ratios more than times. With
-`--write` the tables also go into docs/benchmarks.md.
+`make bench ARGS='routes wire'` runs only the named subjects. With `--write`, the tables also
+replace those in docs/benchmarks.md, which explains how to read them. Baselines are measured in the
+same run as meshd, so ratios are more reliable than absolute times.
 """
 
 from __future__ import annotations
@@ -33,21 +33,10 @@ from tests.bench import (
 from tests.bench.benchmark_page import MarkdownConsole, write_section
 from tests.bench.measure import hardware, show_rows
 
-ABOUT_ROUTES = """\
-Ratio: baseline over ours, above 1 we are quicker. Ours takes light times at each
-departure, waits for contacts to come and keeps the ways; the baselines get a finished
-graph of one instant and answer with lengths alone.
-
-Others' own programs, one step of Starlink's first shell (1,584 satellites, 100 cities): links, and
-all forwarding state, as they were measured on 2 cores of this kind, each as it is published:
-  satgenpy (Hypatia) 11.5 to 11.9 s   leopath 18 to 26 s   cosmica with networkx about 1.6 s
-  dsns 27 ms, and 0.54 ms for each next hop that is asked for
-"""
-
 
 def _show_routes(console: Console) -> None:
     show_rows(console, routes.rows())
-    console.print(ABOUT_ROUTES)
+    console.print()
     scale.show_scale(console)
 
 
@@ -69,22 +58,26 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "clients": moving_clients.show,
     "dashboard": dashboard.show,
 }
+"""The function that measures and prints each subject, in the order in which subjects run."""
+
 SLOW = ("large", "full", "serving", "clients", "dashboard")
-"""Measured only on request, since they take minutes, gigabytes or a browser."""
+"""Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
 
 def main() -> None:
-    """Print the requested tables, or all."""
-    parser = argparse.ArgumentParser(prog="make bench", description="Measure what things cost.")
-    parser.add_argument("subjects", nargs="*", metavar="SUBJECT", help=f"{', '.join(SHOWS)}")
+    """Run the subjects named on the command line, or by default all that are not in `SLOW`."""
+    parser = argparse.ArgumentParser(prog="make bench", description="Run meshd's benchmarks.")
     parser.add_argument(
-        "--write", action="store_true", help="Put them into docs/benchmarks.md too."
+        "subjects", nargs="*", metavar="SUBJECT", help=f"Any of: {', '.join(SHOWS)}."
+    )
+    parser.add_argument(
+        "--write", action="store_true", help="Write the tables to docs/benchmarks.md too."
     )
     arguments = parser.parse_args()
     selected = arguments.subjects or [subject for subject in SHOWS if subject not in SLOW]
     unknown = [subject for subject in selected if subject not in SHOWS]
     if unknown:
-        parser.error(f"no subject is called {unknown[0]}; there are {', '.join(SHOWS)}")
+        parser.error(f"unknown subject {unknown[0]}; choose from {', '.join(SHOWS)}")
     console = Console(width=165)
     console.print(f"On {hardware()}\n", highlight=False)
     for subject, show in SHOWS.items():

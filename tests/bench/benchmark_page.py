@@ -1,4 +1,4 @@
-"""Puts what the bench prints into docs/benchmarks.md, each subject between its own marks."""
+"""Writes the output of a benchmark to docs/benchmarks.md, between its subject's markers."""
 
 from __future__ import annotations
 
@@ -13,11 +13,14 @@ from rich.table import Table
 from tests.bench.measure import ROOT
 
 PAGE = ROOT / "docs" / "benchmarks.md"
+"""Path of the manual's benchmark page."""
+
 END = "<!-- end -->"
+"""The marker that closes a generated section of the page."""
 
 
 class MarkdownConsole(Console):
-    """Prints on another console too, and collects the output as Markdown in `text`."""
+    """A console that collects its output as Markdown, and mirrors it to another console."""
 
     def __init__(self, console: Console) -> None:
         super().__init__(file=io.StringIO(), width=1_000, color_system=None)
@@ -27,18 +30,24 @@ class MarkdownConsole(Console):
         self._mirrored.print(*objects, **options)
         for item in objects:
             if isinstance(item, Table):
-                item.box, item.show_edge = box.MARKDOWN, True
+                item.box = box.MARKDOWN
+                item.show_edge = True
         super().print(*objects, **options)
 
     @property
     def text(self) -> str:
+        """Everything printed so far, as Markdown."""
         assert isinstance(self.file, io.StringIO)
         lines = (line.rstrip() for line in self.file.getvalue().splitlines())
         return "\n".join(lines).strip()
 
 
 def write_section(subject: str, machine: str, text: str, page: Path = PAGE) -> None:
-    """Replace the text between the marks of a subject."""
+    """Replace a subject's section of the page with its command, the machine and `text`.
+
+    Raises:
+        AssertionError: If the page has no markers for the subject.
+    """
     begin = f"<!-- make bench ARGS={subject} -->\n"
     before, mark, rest = page.read_text(encoding="utf-8").partition(begin)
     assert mark and END in rest, f"{page} has no place for {subject}"

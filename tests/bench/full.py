@@ -1,4 +1,4 @@
-"""The full driver: the cost of whole daemons in simulated time, and memory a host."""
+"""Measures the time and memory that the `full` driver needs to simulate complete daemons."""
 
 from __future__ import annotations
 
@@ -19,14 +19,15 @@ from sim.scenario.schema import Cable, Scenario
 from sim.scenario.topology import build_topology
 
 SIDE = 8
-"""Daemons in a row and in a column of the torus."""
+"""Number of daemons in each row and each column of the torus."""
 
 DURATION_S = 600
+"""Simulated duration of the measured run."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cost:
-    """Time and memory of one run."""
+    """The size of one run, and the time and memory that it took."""
 
     daemons: int
     links: int
@@ -34,12 +35,12 @@ class Cost:
     wall_s: float
     cpu_s: float
     bytes_a_host: float
-    """Resident, beyond what the process held before the first daemon."""
+    """Growth of the process's resident memory during the run, per daemon."""
     events: int
 
 
 def torus(side: int = SIDE, duration_s: int = DURATION_S) -> Scenario:
-    """side x side nodes, each joined to four by cables of 5 ms; idle but for gossip."""
+    """Return a scenario of `side` x `side` idle nodes, each with four links of 5 ms delay."""
     name = [[f"n{row}-{column}" for column in range(side)] for row in range(side)]
     cables = []
     for row in range(side):
@@ -58,7 +59,7 @@ def torus(side: int = SIDE, duration_s: int = DURATION_S) -> Scenario:
 
 
 def measure(side: int = SIDE, duration_s: int = DURATION_S) -> Cost:
-    """Run the torus in this process, after a small run that imports and warms everything."""
+    """Run the torus in this process, after a small warm-up run that imports everything."""
     if side > 3:
         measure(3, 10)
     scenario = torus(side, duration_s)
@@ -70,7 +71,8 @@ def measure(side: int = SIDE, duration_s: int = DURATION_S) -> Cost:
         await mesh.run_until(scenario.end)
         return await mesh.outcome(), psutil.Process().memory_info().rss
 
-    wall, cpu = time.perf_counter(), _cpu_s()
+    wall = time.perf_counter()
+    cpu = _cpu_s()
     outcome, after = run_mesh(scenario, setting, 1, body)
     return Cost(
         daemons=side * side,
@@ -84,12 +86,12 @@ def measure(side: int = SIDE, duration_s: int = DURATION_S) -> Cost:
 
 
 def show(console: Console) -> None:
-    """Print the cost of the torus beside its limits."""
+    """Measure the torus and print its cost."""
     cost = measure()
-    table = Table("full driver", "measured", "at most", title=f"{cost.daemons} whole daemons")
-    table.add_row("simulated", f"{cost.simulated_s:.0f} s, {cost.events:,} events", "")
-    table.add_row("wall time", f"{cost.wall_s:.0f} s ({cost.cpu_s:.0f} s of CPU)", "240 s")
-    table.add_row("memory a host", f"{cost.bytes_a_host / 1e6:.2f} MB, degree 4", "1 MB")
+    table = Table(f"{cost.daemons} daemons with 4 links each", "result", box=None)
+    table.add_row("simulated time", f"{cost.simulated_s:.0f} s, {cost.events:,} events")
+    table.add_row("wall time", f"{cost.wall_s:.0f} s ({cost.cpu_s:.0f} s of CPU time)")
+    table.add_row("memory per daemon", f"{cost.bytes_a_host / 1e6:.2f} MB")
     console.print(table)
 
 

@@ -1,8 +1,9 @@
-"""The simulator's kernel under a trivial node, in events a second, beside two other designs.
+"""Measures the event rate of the simulator's event loop, and of three alternative designs.
 
-Each node of a grid sends one message a second to its four neighbours in turn, light time away, and
-receives theirs: two events a node and second. `python -m tests.bench.kernel FORM NODES` measures
-one form in this process and prints JSON.
+The nodes do almost nothing. Each node of a grid sends one message per second to one of its four
+neighbours in turn, and the message arrives one light time later. That makes two events per node and
+second. `python -m tests.bench.kernel FORM NODES` measures one design in this process and prints
+JSON.
 """
 
 from __future__ import annotations
@@ -25,23 +26,28 @@ from sim.world import World
 from tests.bench.measure import in_a_process, memory_peak_mb
 
 FORMS = {
-    "calendar": "World on its calendar, traced",
-    "heap": "World on a plain heap, traced",
+    "calendar": "World with its calendar queue, traced",
+    "heap": "World with a binary heap, traced",
     "bare": "bare heapq loop, no trace",
     "trio": "a trio task for each node and message, no trace",
 }
+"""The label of each event loop design, keyed by its name on the command line."""
+
 RUNS = 3
-"""Runs of each form, in fresh processes; the median and the best are printed."""
+"""Number of runs of each design, each in a fresh process."""
 
 EVENTS = 400_000
+"""Number of events in a run, chosen so that it takes at most a few seconds."""
+
 TRIO_EVENTS = 40_000
-"""Events of one run, so that each takes a few seconds at most."""
+"""Number of events in a run of the much slower trio design."""
 
 TRIO_NODES_MAX = 10_000
+"""Largest number of nodes for which the trio design is measured."""
 
 
 class Grid:
-    """The neighbours of each node, with the delay of a message to them."""
+    """A torus of nodes, with the four neighbours of each and the message delay to them."""
 
     def __init__(self, nodes: int) -> None:
         self.nodes = nodes
@@ -49,24 +55,27 @@ class Grid:
         length = nodes // width
         self.neighbours: list[tuple[tuple[int, Duration], ...]] = []
         for node in range(nodes):
-            row, column = node // length * length, node % length
-            east, west = row + (column + 1) % length, row + (column - 1) % length
-            north, south = (node + length) % nodes, (node - length) % nodes
+            row = node // length * length
+            column = node % length
+            east = row + (column + 1) % length
+            west = row + (column - 1) % length
+            north = (node + length) % nodes
+            south = (node - length) % nodes
             ends = (east, west, north, south)
             self.neighbours.append(tuple((end, _light_ns(node, end)) for end in ends))
 
     def first_ns(self, node: int) -> Instant:
-        """The instant of a node's first message; all are spread over the first second."""
+        """Return the time of a node's first message. These times are spread over one second."""
         return node * 7_919 % self.nodes * SECOND // self.nodes
 
 
 def _light_ns(a: int, b: int) -> Duration:
-    """1,000 to 5,000 km, the same both ways."""
+    """Return a symmetric, pseudorandom light time that corresponds to 1,000 to 5,000 km."""
     return 3_335_641 + (min(a, b) * 2_654_435_761 ^ max(a, b) * 40_503) % 13_342_564
 
 
 class TrivialNode:
-    """The trivial node, on the queue and the trace that real nodes run on."""
+    """A node that only sends and counts messages, using the real event queue and trace."""
 
     __slots__ = ("count", "index", "received", "targets", "world")
 
@@ -78,8 +87,10 @@ class TrivialNode:
         self.targets: list[tuple[Duration, TrivialNode]] = []
 
     def wake(self) -> None:
-        world, index = self.world, self.index
-        now, push = world.now, world.queue.push
+        world = self.world
+        index = self.index
+        now = world.now
+        push = world.queue.push
         self.count = count = self.count + 1
         world.trace.add_entry(now, index, 1, count)
         delay, to = self.targets[count & 3]
@@ -93,7 +104,7 @@ class TrivialNode:
 
 
 def on_world(grid: Grid, seconds: float, queue: CalendarQueue | HeapQueue) -> str:
-    """Build the world and run it; the result is the trace's hash, so that tracing is included."""
+    """Simulate the grid in a `World`, and return the hash of its trace."""
     world = World(1, start=0, queue=queue)
     nodes = [TrivialNode(world, index) for index in range(grid.nodes)]
     for node in nodes:
@@ -105,11 +116,16 @@ def on_world(grid: Grid, seconds: float, queue: CalendarQueue | HeapQueue) -> st
 
 
 def on_heapq(grid: Grid, seconds: float) -> str:
-    """The lower bound of a heap: tuples of numbers, lists for nodes, one loop."""
-    counts, received = [0] * grid.nodes, [0] * grid.nodes
+    """Simulate the grid with a minimal `heapq` loop, and return the number of messages received.
+
+    This is the least that a simulator with a heap can cost: it has no objects and no trace.
+    """
+    counts = [0] * grid.nodes
+    received = [0] * grid.nodes
     heap = [(grid.first_ns(node), node, node, -1) for node in range(grid.nodes)]
     heap.sort()
-    sequence, end = grid.nodes, round(seconds * SECOND)
+    sequence = grid.nodes
+    end = round(seconds * SECOND)
     _start_clock()
     while heap[0][0] <= end:
         now, _, node, source = heappop(heap)
@@ -125,7 +141,7 @@ def on_heapq(grid: Grid, seconds: float) -> str:
 
 
 def on_trio(grid: Grid, seconds: float) -> str:
-    """The same as trio tasks on a simulated clock."""
+    """Simulate the grid as trio tasks on a mock clock, and return the messages received."""
     received = [0] * grid.nodes
 
     async def message(to: int, delay: Duration) -> None:
@@ -155,7 +171,7 @@ _started_s = 0.0
 
 
 def _start_clock() -> None:
-    """Start the clock after the set-up, whose objects are exempt from garbage collection."""
+    """Start timing, and exempt the objects created so far from garbage collection."""
     global _started_s
     gc.collect()
     gc.freeze()
@@ -163,7 +179,7 @@ def _start_clock() -> None:
 
 
 def measure(form: str, nodes: int) -> dict[str, object]:
-    """One run of one form, in processor time."""
+    """Run one design once, and return its events per CPU second, peak memory and result."""
     seconds = (TRIO_EVENTS if form == "trio" else EVENTS) / 2 / nodes
     grid = Grid(nodes)
     match form:
@@ -174,29 +190,23 @@ def measure(form: str, nodes: int) -> dict[str, object]:
         case _:
             answer = on_world(grid, seconds, HeapQueue() if form == "heap" else CalendarQueue())
     took = time.process_time() - _started_s
-    return {"rate": 2 * nodes * seconds / took, "memory_mb": memory_peak_mb(), "said": answer}
+    return {"rate": 2 * nodes * seconds / took, "memory_mb": memory_peak_mb(), "answer": answer}
 
 
 def show(console: Console) -> None:
-    """Measure all forms at two sizes, and print them side by side."""
-    table = Table(box=None)
-    for title in (
-        "simulator's kernel, a trivial node",
-        "nodes",
-        "events/s",
-        "best",
-        "peak",
-        "of bare",
-    ):
-        table.add_column(title, justify="left" if "," in title else "right", no_wrap=True)
+    """Measure every design with 10,000 and 100,000 nodes, and print the rates."""
+    table = Table("event loop", box=None)
+    for title in ("nodes", "events/s, median", "events/s, best", "peak memory", "rate / bare loop"):
+        table.add_column(title, justify="right", no_wrap=True)
     for nodes in (10_000, 100_000):
         forms = [form for form in FORMS if form != "trio" or nodes <= TRIO_NODES_MAX]
         runs_by_form = {f: [in_a_process("kernel", f, nodes) for _ in range(RUNS)] for f in forms}
-        hashes = {run["said"] for form in ("calendar", "heap") for run in runs_by_form[form]}
-        assert len(hashes) == 1, "two queues, two traces"
+        hashes = {run["answer"] for form in ("calendar", "heap") for run in runs_by_form[form]}
+        assert len(hashes) == 1, "the calendar queue and the heap gave different traces"
         rates = {form: sorted(run["rate"] for run in runs) for form, runs in runs_by_form.items()}
         for form, runs in runs_by_form.items():
-            median, peak = rates[form][RUNS // 2], max(run["memory_mb"] for run in runs)
+            median = rates[form][RUNS // 2]
+            peak = max(run["memory_mb"] for run in runs)
             table.add_row(
                 FORMS[form],
                 f"{nodes:,}",

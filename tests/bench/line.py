@@ -1,4 +1,4 @@
-"""A line of real daemons, a process each, joined by standing links: n0 - n1 - n2 ..."""
+"""Starts real daemons, one process each, and joins them in a line with standing links."""
 
 from __future__ import annotations
 
@@ -18,11 +18,13 @@ from tests.cli.conftest import WITHIN_S, up
 
 
 class Line:
-    """Daemons by number. `kill` sends SIGKILL; `start` also restarts a daemon in its old home."""
+    """Daemons named n0, n1 and so on, which are addressed by their number."""
 
     def __init__(self, folder: Path, flags: tuple[str, ...] = ()) -> None:
-        self._folder, self._flags = folder, flags
+        self._folder = folder
+        self._flags = flags
         self.facts: list[dict[str, Any]] = []
+        """The JSON output of `meshd up` for each daemon, with its id, addresses and pid."""
 
     def home(self, number: int) -> Path:
         return self._folder / f"n{number}"
@@ -34,13 +36,14 @@ class Line:
         return psutil.Process(self.facts[number]["pid"])
 
     def start(self, *numbers: int) -> None:
-        """Start daemons one after another."""
+        """Start these daemons one after another. A daemon that ran before keeps its home."""
         self.facts += [{}] * (max(numbers) + 1 - len(self.facts))
         for number in numbers:
             name = ("--name", f"n{number}")
             self.facts[number] = up(self.home(number), *name, *self._flags)
 
     def kill(self, number: int) -> None:
+        """Kill a daemon with SIGKILL, and wait until it has exited."""
         os.kill(self.facts[number]["pid"], signal.SIGKILL)
         self.process(number).wait(patience.HUNG_S) if psutil.pid_exists(
             self.facts[number]["pid"]
@@ -55,6 +58,7 @@ class Line:
         self.until(lambda: self.reaches(last, 0) and self.reaches(0, last))
 
     def reaches(self, number: int, target: int) -> bool:
+        """Return whether daemon `number` reports daemon `target` as reachable."""
         rows = self.client(number).get("/v1/nodes")
         return any(row["name"] == f"n{target}" and row["reachable"] for row in rows)
 
@@ -65,7 +69,7 @@ class Line:
 
 @contextmanager
 def line(folder: Path, count: int, *flags: str) -> Iterator[Line]:
-    """Start `count` daemons in a line and wait until they are linked."""
+    """Start `count` linked daemons with the given `meshd up` flags, and kill them on exit."""
     daemons = Line(folder, flags)
     try:
         daemons.start(*range(count))

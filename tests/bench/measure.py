@@ -1,4 +1,4 @@
-"""How benchmarks measure and print their results."""
+"""Timing and table helpers that the benchmarks share."""
 
 from __future__ import annotations
 
@@ -20,14 +20,15 @@ from rich.console import Console
 from rich.table import Table
 
 BUDGET_S = 1.2
-"""Time budget of one figure."""
+"""Time after which `median_s` starts no further calls."""
 
 ROOT = Path(__file__).parents[2]
+"""Root folder of the checkout."""
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """One line of the table; times in seconds."""
+    """One measurement of meshd, optionally with a baseline to compare it with."""
 
     what: str
     ours_s: float
@@ -36,7 +37,10 @@ class Row:
 
 
 def median_s(run: Callable[[], object], runs_max: int = 200, warm: bool = True) -> float:
-    """The median time of a call, over as many calls as the budget allows."""
+    """Return the median duration of `run`, called until `BUDGET_S` or `runs_max` is reached.
+
+    If `warm` is true, one untimed call comes first.
+    """
     if warm:
         run()
     gc.collect()
@@ -50,7 +54,7 @@ def median_s(run: Callable[[], object], runs_max: int = 200, warm: bool = True) 
 
 
 def per_call(run: Callable[[], object], calls: int = 500) -> float:
-    """The time of a call that is too quick to be timed alone."""
+    """Return the duration of a call that is too fast to time alone, by timing batches of it."""
 
     def run_many() -> None:
         for _ in range(calls):
@@ -60,6 +64,7 @@ def per_call(run: Callable[[], object], calls: int = 500) -> float:
 
 
 def show(seconds: float | None) -> str:
+    """Format a duration with a suitable unit, or return an empty string for None."""
     if seconds is None:
         return ""
     for unit, size in (("s", 1.0), ("ms", 1e-3), ("us", 1e-6)):
@@ -69,20 +74,26 @@ def show(seconds: float | None) -> str:
 
 
 def show_rows(console: Console, rows: list[Row]) -> None:
-    """Print a table of times; the ratio is baseline over ours, above 1 ours is quicker."""
+    """Print a table of times, with meshd's speedup over each baseline.
+
+    If consecutive rows compare one measurement with several baselines, it is printed only once.
+    """
     table = Table(box=None)
-    for title, side in (("what", "left"), ("ours", "right"), ("baseline", "left")):
-        table.add_column(title, justify=side, no_wrap=True)  # type: ignore[arg-type]
-    table.add_column("", justify="right", no_wrap=True)
-    table.add_column("ratio", justify="right", no_wrap=True)
+    for title in ("measurement", "meshd", "baseline", "its time", "speedup"):
+        is_text = title in ("measurement", "baseline")
+        table.add_column(title, justify="left" if is_text else "right", no_wrap=True)
+    previous = None
     for row in rows:
-        ratio = "" if row.baseline_s is None else f"{row.baseline_s / row.ours_s:.2f}"
-        table.add_row(row.what, show(row.ours_s), row.baseline, show(row.baseline_s), ratio)
+        ours = (row.what, show(row.ours_s))
+        speedup = "" if row.baseline_s is None else f"{row.baseline_s / row.ours_s:.2f}"
+        first_cells = ("", "") if ours == previous else ours
+        table.add_row(*first_cells, row.baseline, show(row.baseline_s), speedup)
+        previous = ours
     console.print(table)
 
 
 def in_a_process(module: str, *arguments: object) -> dict[str, Any]:
-    """The JSON that a benchmark module prints when it runs in a process of its own."""
+    """Run a module of `tests.bench` in a fresh process, and return the JSON that it prints."""
     command = [sys.executable, "-m", f"tests.bench.{module}", *map(str, arguments)]
     process = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
     assert process.returncode == 0, f"{' '.join(command)} failed: {process.stderr[-2_000:]}"
@@ -91,7 +102,7 @@ def in_a_process(module: str, *arguments: object) -> dict[str, Any]:
 
 
 def hardware() -> str:
-    """The machine in a line: its processor, cores, memory, and this Python."""
+    """Describe this machine's processor, cores, memory and Python in one line."""
     try:
         match = re.search(r"^model name\s*:\s*(.+)$", Path("/proc/cpuinfo").read_text(), re.M)
     except OSError:
@@ -103,7 +114,7 @@ def hardware() -> str:
 
 
 def memory_peak_mb() -> float:
-    """The peak memory of this process, in MB."""
+    """Return the peak resident memory of this process."""
     import resource  # not on every system
 
     peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss

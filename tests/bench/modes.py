@@ -1,7 +1,8 @@
-"""One large run in each mode, beside the full one: `python -m tests.bench.modes [CASE [MODE...]]`.
+"""Compares the cost and results of the simulation modes on one large scenario.
 
-Each run has a process of its own. Its time is that of predicting contacts and simulating, without
-imports and files; its memory is the peak of the process.
+Usage: `python -m tests.bench.modes [CASE [MODE...]]`. Each mode runs in its own process and is
+compared with the first. The CPU time covers contact prediction and simulation, but not imports or
+files. The memory is the peak of the process.
 """
 
 from __future__ import annotations
@@ -22,22 +23,29 @@ PAIRS = [
     *(("Paris", "Johannesburg"), ("Los Angeles", "Seoul"), ("Delhi", "Madrid")),
     *(("Cairo", "Beijing"), ("Lagos", "Moscow"), ("Mumbai", "Chicago"), ("Manila", "Dalian")),
 ]
+"""The pairs of cities that ping each other."""
+
 PINGS: dict[str, Any] = {
     "constellation": "starlink-1",
     "stations": [city for pair in PAIRS for city in pair],
     "duration": "200s",
     "packets": [{"count": 10_000, "rate_hz": 51.0, "at": "3s", "ping": True, "pairs": PAIRS}],
 }
+"""The base scenario: 10,000 pings over Starlink's first shell in 200 s."""
+
 KILLED = ["starlink-1-46-3", "starlink-1-37-9", "starlink-1-36-9"]
+"""The satellites that fail in the case "kill"."""
+
 CASES = {
     "pings": PINGS,
     "kill": {**PINGS, "duration": "20s", "timeline": [{"at": "8s", "do": "kill", "nodes": KILLED}]},
     "loss": {**PINGS, "duration": "20s", "link": {"loss": 0.01}},
 }
+"""The scenario of each case, keyed by its name on the command line."""
 
 
 def measure(case: str, mode: str) -> tuple[Outcome, float, float]:
-    """The outcome, seconds of processor time, and megabytes."""
+    """Run a case in one mode, and return its outcome, CPU seconds and peak memory in MB."""
     began = time.process_time()
     outcome = run_in(mode, CASES[case])
     peak = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
@@ -45,11 +53,12 @@ def measure(case: str, mode: str) -> tuple[Outcome, float, float]:
 
 
 def against(first: Outcome, other: Outcome) -> str:
+    """Describe how closely the packets of the run `other` match those of the run `first`."""
     pairs = list(zip(first.packets, other.packets, strict=True))
     same = sum((a.lost, a.path) == (b.lost, b.path) for a, b in pairs)
     apart_ns = max(abs((a.arrived_at or 0) - (b.arrived_at or 0)) for a, b in pairs)
-    apart = f"{apart_ns / MICROSECOND:g} us apart"
-    return f"{same} of {len(pairs)} fates and paths as in {first.mode}, {apart}"
+    apart = f"arrivals at most {apart_ns / MICROSECOND:g} us apart"
+    return f"{same} of {len(pairs)} outcomes and paths as in {first.mode}, {apart}"
 
 
 def main(case: str = "pings", *modes: str) -> None:

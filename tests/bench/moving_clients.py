@@ -1,4 +1,4 @@
-"""1,000 moving clients of a served model for an hour, simulated; and fibre beside them."""
+"""Simulates 1,000 moving clients of a served model for an hour, and compares with fibre."""
 
 from __future__ import annotations
 
@@ -23,10 +23,14 @@ from sim.benchmarks.moving_clients import (
 )
 
 START = parse_instant("2026-01-01T00:00:00Z")
+"""Time at which the simulation starts."""
+
 DISTANCES_KM = (0, 300, 600, 1_000, 3_000, 20_000)
+"""Bin edges for the distance from a client to the nearest data centre."""
 
 
 def outcome_of(load: ClientLoad, length_ns: Duration, sky: str = "starlink-1") -> ClientsOutcome:
+    """Simulate the clients for `length_ns` with the constellation preset `sky`."""
     source = plan_source_of(Config(constellation=sky))
     assert source is not None
     plan = build_plan(source.sky, source.policy, START, START + length_ns)
@@ -34,45 +38,49 @@ def outcome_of(load: ClientLoad, length_ns: Duration, sky: str = "starlink-1") -
 
 
 def show(console: Console) -> None:
-    began, load = time.process_time(), ClientLoad()
+    """Run the simulation, and print its handovers and the comparison with fibre."""
+    began = time.process_time()
+    load = ClientLoad()
     outcome = outcome_of(load, HOUR)
     late = sum(switch.dark_ns > 0 for switch in outcome.switches)
     console.print(
         f"starlink-1, {load.clients:,} clients, {outcome.frames:,} frames in an hour: "
-        f"{len(outcome.switches):,} hand-overs, {late} of them after the old satellite had set; "
+        f"{len(outcome.switches):,} handovers, {late} of them after the old satellite had set; "
         f"at most {outcome.busiest} clients on one satellite. "
-        f"{time.process_time() - began:.0f} s of processor time.\n",
+        f"{time.process_time() - began:.0f} s of CPU time.\n",
         highlight=False,
     )
-    console.print(_hand_overs(outcome))
+    console.print(_handovers(outcome))
     console.print()
     console.print(_against_fibre(outcome))
 
 
-def _spread(values_ns: Sequence[float]) -> str:
+def _percentiles(values_ns: Sequence[float]) -> str:
+    """Format the median, 99th percentile and maximum of some durations, in milliseconds."""
     return " / ".join(f"{v / MILLISECOND:.1f}" for v in np.percentile(values_ns, (50, 99, 100)))
 
 
-def _hand_overs(outcome: ClientsOutcome) -> Table:
-    head = ("antennas", "without a link, all (ms: p50 / p99 / max)", "sampled frames", "lost")
-    table = Table(*head, "gap (ms)", "gap beyond the greeting (ms)", box=None)
+def _handovers(outcome: ClientsOutcome) -> Table:
+    head = ("antennas", "link outage (ms: p50 / p99 / max)", "sampled frames", "lost")
+    table = Table(*head, "gap (ms)", "gap beyond the handshake (ms)", box=None)
     for antennas, samples in outcome.samples.items():
         outages = [switch.dark_ns + switch.outage_ns(antennas) for switch in outcome.switches]
         beyond = [max(0, sample.gap_ns - sample.handshake_ns) for sample in samples]
         table.add_row(
             str(antennas),
-            _spread(outages),
+            _percentiles(outages),
             f"{sum(sample.frames for sample in samples):,}",
             str(sum(sample.lost for sample in samples)),
-            _spread([sample.gap_ns for sample in samples]),
-            _spread(beyond) if antennas == 1 else "-",
+            _percentiles([sample.gap_ns for sample in samples]),
+            _percentiles(beyond) if antennas == 1 else "-",
         )
     return table
 
 
 def _against_fibre(outcome: ClientsOutcome) -> Table:
-    orbit_ms, away_km = np.concatenate(outcome.orbit_ms), np.concatenate(outcome.region_km)
-    head = ("nearest region (km)", "frames", "orbit (ms: p50 / p99)", "straight fibre (ms)")
+    orbit_ms = np.concatenate(outcome.orbit_ms)
+    away_km = np.concatenate(outcome.region_km)
+    head = ("nearest data centre (km)", "frames", "orbit (ms: p50 / p99)", "straight fibre (ms)")
     table = Table(*head, "orbit wins", "fibre twice as long (ms)", "orbit wins", box=None)
     for near, far in pairwise(DISTANCES_KM):
         rows = (near <= away_km) & (away_km < far)

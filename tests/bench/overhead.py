@@ -1,4 +1,4 @@
-"""Jobs on real daemons: the overhead of the mesh, and its response times under load."""
+"""Measures the overhead of jobs on real daemons, and their ping times under load."""
 
 from __future__ import annotations
 
@@ -22,22 +22,28 @@ from meshd.jobfiles.schema import Limits
 from tests.bench.line import Line, line
 from tests.bench.measure import ROOT
 from tests.bench.small_jobs import SHARDS
-from tests.released.mixed_mesh import released_tree
 
 DAEMONS = 3
+"""Number of daemons in the line on which ping times are measured."""
+
 BUSY_S = 10
-TURNS = 3
+"""Duration of each series of pings."""
+
+RUNS = 3
+"""Number of runs of `small_jobs.py`, of which the median is reported."""
 
 SPIN = """(module (memory (export "memory") 1) (func (export "_start") (local $left i64)
   (local.set $left (i64.const 1000000000000))
   (loop $again
     (local.set $left (i64.sub (local.get $left) (i64.const 1)))
     (br_if $again (i64.ne (local.get $left) (i64.const 0))))))"""
+"""A WebAssembly program that keeps a core busy until it is cancelled."""
 
 
 def round_trips_ms(mesh_line: Line, seconds: float) -> list[float]:
-    """Round trips of pings over two hops, ten a second."""
-    deadline, times_ms = time.monotonic() + seconds, list[float]()
+    """Ping over two hops ten times per second, and return the round-trip times."""
+    deadline = time.monotonic() + seconds
+    times_ms = list[float]()
     while time.monotonic() < deadline:
         report = mesh_line.client(0).post("/v1/ping", node="n2", count=10, interval_s=0.1)
         times_ms += [row["measured_rtt_ms"] for row in report["pings"] if row["ok"]]
@@ -45,7 +51,7 @@ def round_trips_ms(mesh_line: Line, seconds: float) -> list[float]:
 
 
 def busy_ms(mesh_line: Line, mesh: Mesh, module: Path) -> tuple[float, float]:
-    """The slowest of 100 pings while the slots are idle, and while all are busy."""
+    """Return the slowest ping while all slots are idle, and the slowest while all are busy."""
     idle = max(round_trips_ms(mesh_line, BUSY_S))
     limits = Limits(wall_s=2 * BUSY_S)
     job = Job(kind="wasm", model=str(module), range=(0, DAEMONS), shards=DAEMONS, limits=limits)
@@ -56,16 +62,21 @@ def busy_ms(mesh_line: Line, mesh: Mesh, module: Path) -> tuple[float, float]:
     return idle, busy
 
 
-def _script(command: list[str], name: str, *words: str, tree: Path = ROOT) -> Any:
+def _script(command: list[str], name: str, *words: str) -> Any:
+    """Run a script of this folder with the Python `command`, and parse its last line as JSON."""
     line = [*command, "-P", str(Path(__file__).with_name(name)), *words]
-    environment = os.environ | {"PYTHONPATH": str(tree)}
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
     done = subprocess.run(line, env=environment, capture_output=True, text=True, check=True)
     return json.loads(done.stdout.splitlines()[-1])
 
 
 def _python_with_ray() -> list[str]:
-    """In an environment of its own, and where Linux allows it with no network but loopback."""
-    folder, uv = ROOT / "build" / "ray", [sys.executable, "-m", "uv", "-q", "--no-config"]
+    """Install Ray in its own environment, and return the command that runs its Python.
+
+    Where Linux allows it, the command runs in a network namespace that has only loopback.
+    """
+    folder = ROOT / "build" / "ray"
+    uv = [sys.executable, "-m", "uv", "-q", "--no-config"]
     subprocess.run([*uv, "venv", "--allow-existing", "-p", sys.executable, folder], check=True)
     subprocess.run([*uv, "pip", "install", "-p", folder, "ray"], check=True)
     alone = ["unshare", "-rn", "sh", "-c", 'ip link set lo up && exec "$@"', "sh"]
@@ -74,16 +85,14 @@ def _python_with_ray() -> list[str]:
 
 
 def _peers(ours: list[float]) -> Table:
-    table = Table("tasks a second", "one by one", "1,000 at once", "when a node dies", box=None)
-    promise = "an accepted job and its signed results outlive any one"
+    """Measure the task rates of Dask and Ray, and tabulate them with meshd's rates, `ours`."""
+    table = Table("tasks per second", "one at a time", "1,000 at once", "if a node dies", box=None)
+    promise = "a replicated job and its signed results survive the loss of any one node"
     table.add_row("meshd", *(f"{rate:,.0f}" for rate in ours), promise)
+    retried = "a worker's tasks are retried; all tasks are lost with"
     for name, python, promise in (
-        (
-            "Dask",
-            lambda: [sys.executable],
-            "tasks of a worker run again; all end with the scheduler",
-        ),
-        ("Ray", _python_with_ray, "tasks of a worker run again; all end with their owner"),
+        ("Dask", lambda: [sys.executable], f"{retried} the scheduler"),
+        ("Ray", _python_with_ray, f"{retried} their owner"),
     ):
         try:
             rates = _script(python(), "task_peers.py", name.lower())
@@ -98,18 +107,14 @@ def _peers(ours: list[float]) -> Table:
 
 
 def show(console: Console) -> None:
-    """Daemons of one slot, a process each; this release and the last take turns."""
-    trees = [ROOT, released_tree("0.1.0")] * TURNS
-    runs = [_script([sys.executable], "small_jobs.py", tree=tree) for tree in trees]
-    now, before = (
-        {key: statistics.median(run[key] for run in runs[at::2]) for key in runs[0]}
-        for at in (0, 1)
-    )
-    table = Table("tiny shards", "now", "0.1.0", "ratio", box=None)
-    for key, value in now.items():
-        table.add_row(key, f"{value:,.1f}", f"{before[key]:,.1f}", f"{before[key] / value:.1f}")
+    """Print the costs of tiny jobs, the task rates of Dask and Ray, and ping times under load."""
+    runs = [_script([sys.executable], "small_jobs.py") for _ in range(RUNS)]
+    medians = {key: statistics.median(run[key] for run in runs) for key in runs[0]}
+    table = Table("measurement", "median", box=None)
+    for key, value in medians.items():
+        table.add_row(key, f"{value:,.1f}")
     console.print(table)
-    lone_ms, _, many_ms, *_ = now.values()
+    lone_ms, _, many_ms, *_ = medians.values()
     console.print(_peers([1e3 / lone_ms, 1e3 * SHARDS / many_ms]))
     with tempfile.TemporaryDirectory() as text, line(Path(text), DAEMONS, "--slots=1") as daemons:
         (module := Path(text, "spin.wasm")).write_bytes(wat2wasm(SPIN))

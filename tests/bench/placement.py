@@ -1,4 +1,4 @@
-"""Placement decisions of one node among 1,584, with all that a daemon does for them."""
+"""Measures how long a coordinator takes to choose which of 1,584 satellites to probe."""
 
 from __future__ import annotations
 
@@ -20,23 +20,25 @@ from protocols.types import MINUTE, SECOND, Cid, JobId, NodeId
 from tests.bench.measure import Row, median_s
 
 AT = parse_time("2026-01-01T12:00:00Z")
+"""Time at which the contact plan starts and the decisions are made."""
+
 INPUT = Cid("input")
+"""CID of the 100 MB input that some of the shards need."""
 
 
 def rows() -> list[Row]:
-    """The choice of nodes to probe for jobs of one and of eight shards, where five slots of six are
-    busy and satellites publish their batteries.
+    """Time the placement decision for jobs of one and of eight shards.
+
+    Five in six satellites are busy, and every beacon includes the state of a battery.
     """
     results = []
     for shards in (1, 8):
         decide, decide_with_input, decide_a_second_later = _decisions(shards)
+        size = "1 shard" if shards == 1 else f"{shards} shards"
         results += [
-            Row(f"whom to ask among 1,584 satellites, shards: {shards}", median_s(decide)),
-            Row("the same, with inputs of 100 MB to be fetched", median_s(decide_with_input)),
-            Row(
-                "the same, the first time in a second: with new routes",
-                median_s(decide_a_second_later),
-            ),
+            Row(size, median_s(decide)),
+            Row(f"{size}, with 100 MB of input to fetch", median_s(decide_with_input)),
+            Row(f"{size}, with routes to recompute", median_s(decide_a_second_later)),
         ]
     return results
 
@@ -44,6 +46,11 @@ def rows() -> list[Row]:
 def _decisions(
     shards: int,
 ) -> tuple[Callable[[], object], Callable[[], object], Callable[[], object]]:
+    """Return three functions that each make one placement decision for `shards` shards.
+
+    The first is the plain case, the second gives each shard a large input, and the third advances
+    the clock by a second, so that routes must be recomputed.
+    """
     sky = sky_from_preset("starlink-1")
     plan = build_plan(sky, policy_for(sky), AT, AT + 5 * MINUTE)
     nodes = [NodeId(f"node-{site:04}") for site in range(plan.n_sites)]

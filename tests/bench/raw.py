@@ -1,7 +1,7 @@
-"""A raw stream of py-libp2p, over one connection or through relays that only copy bytes:
-the throughput of the library itself, measured in the same run as the daemons.
+"""Measures the throughput of a raw py-libp2p stream, as the baseline for blob transfers.
 
-`python -m tests.bench.raw listen MB`, `relay MB ADDRESS` and `write MB ADDRESS` are its processes.
+The stream crosses one connection, or several with relays that only copy bytes. Each end and each
+relay is a process: `python -m tests.bench.raw listen MB`, `relay MB ADDRESS` or `write MB ADDRESS`.
 """
 
 from __future__ import annotations
@@ -18,15 +18,20 @@ import trio
 from tests.bench.measure import ROOT
 
 RAW_MB = 96
+"""Amount of data sent in one measurement, in MiB."""
+
 WRITE_BYTES = 65_536
-"""The size at which a raw stream is quickest; smaller writes are far slower."""
+"""Size of each write. A raw stream is fastest at this size, and far slower below it."""
 
 PROTOCOL = "/raw/1.0.0"
+"""The libp2p protocol id of the benchmark's stream."""
+
 DONE = b"all"
+"""The reply with which the receiver confirms that it has read everything."""
 
 
 def raw_mb_s(hops: int) -> float:
-    """Megabytes a second over Noise and yamux between two processes `hops` connections apart."""
+    """Return the throughput in MB/s of a stream over `hops` Noise and yamux connections."""
     with ExitStack() as stack:
         address = ""
         for hop in range(hops):
@@ -72,7 +77,7 @@ async def _stream_to(host: Any, address: str) -> Any:
 
 
 async def serve(megabytes: int, onward: str) -> None:
-    """Read a stream of `megabytes` and acknowledge its end; with an address, relay it there."""
+    """Receive a stream and confirm its end, or relay it to the address `onward` if one is given."""
     from multiaddr import Multiaddr
 
     host = _host()
@@ -94,6 +99,7 @@ async def serve(megabytes: int, onward: str) -> None:
 
 
 async def write(megabytes: int, address: str) -> None:
+    """Send a stream to `address`, print the throughput in MB/s, and exit the process."""
     from multiaddr import Multiaddr
 
     host = _host()
@@ -106,7 +112,7 @@ async def write(megabytes: int, address: str) -> None:
         assert await stream.read(len(DONE)) == DONE
         elapsed_s = time.perf_counter() - started
         print((megabytes << 20) / 1e6 / elapsed_s, flush=True)  # noqa: T201 - read by the bench
-        os._exit(0)  # a clean shutdown takes as long again
+        os._exit(0)  # A clean shutdown would double the run time.
 
 
 if __name__ == "__main__":

@@ -1,7 +1,7 @@
-"""One source to all over a +Grid of up to a million satellites, beside other libraries.
+"""Measures single-source route searches on +Grid shells of up to a million satellites.
 
-The plan is made as arrays: one contact an edge, open all the time. `python -m tests.bench.scale
-NODES` measures one size in this process and prints JSON.
+The graph is built directly as arrays, with one permanently open contact per link. `python -m
+tests.bench.scale NODES` measures one size in this process and prints JSON.
 """
 
 from __future__ import annotations
@@ -38,23 +38,24 @@ SHELLS = {
     100_000: "D:550:53:100000/400/200",
     1_000_000: "D:550:53:1000000/1000/500",
 }
-AIMS_MS = {1_584: (0.04, 0.14), 10_000: (0.25, 1.8), 100_000: (4.0, 25.0), 1_000_000: (40.0, 250.0)}
-"""Goals for a tree of an instant and for earliest arrivals."""
+"""The constellation code of each measured shell, keyed by its number of satellites."""
 
-FLOOR_MS = {1_584: 0.007, 10_000: 0.042, 100_000: 0.41, 1_000_000: 4.4}
-"""The time to read neighbours, lengths and labels once where the goals were set (2 shared cores of
-2.x GHz), since computers differ.
-"""
+NETWORKX_MAX = 10_000
+"""Largest number of satellites for which NetworkX is measured."""
 
-NETWORKX_MAX, RUSTWORKX_MAX = 10_000, 100_000
+RUSTWORKX_MAX = 100_000
+"""Largest number of satellites for which rustworkx is measured."""
+
 STEP_NS = 30 * SECOND
+"""Time between the two sampled positions of each satellite's trajectory."""
 
 
 def graph_of_size(nodes: int) -> ContactMultigraph:
-    """The +Grid of a shell as a graph, every link open for an hour."""
+    """Build the +Grid graph of the shell with `nodes` satellites, with links open for an hour."""
     shell = shells_of(SHELLS[nodes])
     pairs = grid_pairs(shell)
-    a, b = pairs.a.astype(np.int32), pairs.b.astype(np.int32)
+    a = pairs.a.astype(np.int32)
+    b = pairs.b.astype(np.int32)
     first, peer, row = arcs_by_site(a, b, nodes)
     instants = WALKER_EPOCH + np.arange(2) * STEP_NS
     states = CircularJ2.of(shell).states(instants)
@@ -84,7 +85,7 @@ def _read(peers: Any, lengths: Any, labels: Any) -> float:
 
 
 def floor_of(nodes: int) -> Callable[[int], float]:
-    """A function that reads once all that any search must read."""
+    """Return a function that reads every link and label once: a lower bound for any search."""
     arrays = np.ones((nodes, 4), np.int32), np.ones((nodes, 4)), np.ones(nodes)
     assert _read(*arrays) == 9 * nodes
     return lambda _: _read(*arrays)
@@ -109,10 +110,15 @@ def rust_of(snapshot: Snapshot) -> rustworkx.PyGraph[int, float]:
 
 
 def searches(nodes: int) -> dict[str, Callable[[int], Any]]:
-    """The searches to measure, as functions of a source. Fails where their answers differ."""
+    """Return the searches to time, as functions of the source node.
+
+    Raises:
+        AssertionError: If meshd's path lengths differ from SciPy's, or a satellite is unreachable.
+    """
     graph = graph_of_size(nodes)
     snapshot = snapshot_at(graph, WALKER_EPOCH)
-    matrix, corrections = matrix_of(snapshot), EMPTY.columns(nodes)
+    matrix = matrix_of(snapshot)
+    corrections = EMPTY.columns(nodes)
     functions: dict[str, Callable[[int], Any]] = {
         "floor": floor_of(nodes),
         "tree": lambda source: bucket_search(snapshot, source),
@@ -141,7 +147,7 @@ def searches(nodes: int) -> dict[str, Callable[[int], Any]]:
 
 
 def measure(nodes: int) -> dict[str, float]:
-    """Median seconds of each search over many sources; the better of two rounds."""
+    """Return the median seconds of each search over many sources, from the better of two rounds."""
     functions = searches(nodes)
     spent: dict[str, list[float]] = {name: [] for name in functions}
     for turn in range(2):
@@ -152,35 +158,25 @@ def measure(nodes: int) -> dict[str, float]:
 
 
 def show_scale(console: Console) -> None:
-    """Measure all sizes, each in a process of its own, and print them with the goals."""
-    table = Table(box=None)
-    titles = ("ours", "aim", "floors", "aim", "scipy", "rustworkx", "networkx")
-    for title in ("one source to all, +Grid", *titles):
-        table.add_column(title, justify="left" if "," in title else "right", no_wrap=True)
-    for nodes, aims in AIMS_MS.items():
+    """Measure each size in its own process, and print the times and speedups as a table."""
+    libraries = ("scipy", "rustworkx", "networkx")
+    table = Table("satellites: task", box=None)
+    for title in ("meshd", "time / floor", *libraries):
+        table.add_column(title, justify="right", no_wrap=True)
+    for nodes in SHELLS:
         took = in_a_process("scale", nodes)
-        for name, label, aim in (
-            ("tree", "a finished graph, with the ways", aims[0]),
-            ("links", "its links and their lengths", None),
-            ("arrivals", "earliest arrivals over contacts", aims[1]),
+        for name, label in (
+            ("tree", "shortest paths on a prebuilt graph"),
+            ("links", "build the graph of an instant"),
+            ("arrivals", "earliest arrivals over contacts"),
         ):
-            ratios = [
+            speedups = [
                 f"{took[peer] / took[name]:.1f} x" if peer in took and name != "links" else ""
-                for peer in ("scipy", "rustworkx", "networkx")
+                for peer in libraries
             ]
-            table.add_row(
-                f"{nodes:,}: {label}",
-                show(took[name]),
-                "" if aim is None else f"{aim:g} ms",
-                f"{took[name] / took['floor']:.1f}",
-                "" if aim is None else f"{aim / FLOOR_MS[nodes]:.1f}",
-                *ratios,
-            )
+            over_floor = f"{took[name] / took['floor']:.1f}"
+            table.add_row(f"{nodes:,}: {label}", show(took[name]), over_floor, *speedups)
     console.print(table)
-    console.print(
-        "A floor is what reading the links and labels once takes, here and now; aims are also given"
-        "\nin floors of the computer that they were set on, since computers differ."
-    )
 
 
 if __name__ == "__main__":

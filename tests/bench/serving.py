@@ -1,4 +1,4 @@
-"""Served models and tunnels on real daemons: what the software adds to light and compute."""
+"""Measures the overhead of served models and tunnels on real daemons."""
 
 from __future__ import annotations
 
@@ -31,43 +31,56 @@ from tests import patience
 from tests.bench.line import MESHD, Line, line
 from tests.cli.conftest import up
 
-FRAMES, PAUSE_S = 500, 0.005
+FRAMES = 500
+"""Number of inference requests sent to each model."""
+
+PAUSE_S = 0.005
+"""Pause before each inference request."""
+
 ROUND_TRIPS = 100
+"""Number of round trips from which a tunnel's median latency is taken."""
+
 TUNNEL_BYTES = 100 << 20
+"""Amount of data echoed through a tunnel to measure its throughput."""
 
 CHAIN = ("iridium-5-7", "iridium-6-6", "iridium-5-6")
-"""At EPOCH the first is over London, and linked to the others."""
+"""Satellites that run the three stages. At `EPOCH` the first is over London and is linked to the
+other two.
+"""
 
 CHAT_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+"""The language model to serve, which is downloaded from Hugging Face."""
 
 MEAN_OF_A_PICTURE = """<ir_version: 8, opset_import: ["": 13]>
 mean ({type}[N,224,224,3] picture) => (float[N,3] colour) {{
     wide = Cast <to = 1> (picture)
     colour = ReduceMean <axes = [1, 2], keepdims = 0> (wide)
 }}"""
+"""Template of an ONNX model with a large input and little work: it averages an image."""
 
 
 def show(console: Console) -> None:
+    """Print the tables for frames, tunnels, a language model and handovers."""
     with tempfile.TemporaryDirectory(prefix="ms-") as folder, line(Path(folder), 2) as daemons:
         console.print(_overhead(daemons, Path(folder)))
         console.print()
         console.print(_tunnel(daemons))
-    with tempfile.TemporaryDirectory(prefix="ms-") as folder, _under_a_sky(Path(folder)) as pids:
+    with tempfile.TemporaryDirectory(prefix="ms-") as folder, _constellation(Path(folder)) as pids:
         console.print()
         console.print(_tunnel_with_light(Path(folder)))
         console.print()
         console.print(_chat(Path(folder), pids))
     console.print()
-    console.print(_hand_overs())
+    console.print(_handovers())
 
 
 def _overhead(daemons: Line, folder: Path) -> Table:
-    """From the client's call to its answer, less the model. A link on loopback has no light."""
+    """Tabulate the round-trip time of frames over loopback, minus the model's compute time."""
     cases = {"digit": (DIGITS / "digits.onnx", np.load(DIGITS / "images.npy")[:1])}
     for name, kind, dtype in (("bytes", "uint8", "u1"), ("floats", "float", "f4")):
         path = folder / f"{name}.onnx"
         onnx.save(onnx.parser.parse_model(MEAN_OF_A_PICTURE.format(type=kind)), path)
-        cases[f"picture of {name}"] = path, np.ones((1, 224, 224, 3), dtype)
+        cases[f"image of {name}"] = path, np.ones((1, 224, 224, 3), dtype)
     table = Table("frame, one hop", "bytes", "overhead p50 (ms)", "p99 (ms)", box=None)
     for what, (path, frame) in cases.items():
         serve = [*MESHD, "serve", path, "--on", "n1", "--home", daemons.home(0)]
@@ -87,7 +100,7 @@ def _paced(frame: np.ndarray) -> Iterator[np.ndarray]:
 
 @contextmanager
 def echo_through(near: Client, far: Client, node: str) -> Iterator[socket.socket]:
-    """A connection through a forward to a server that returns what it gets."""
+    """Yield a TCP connection that is tunnelled from `near` to an echo server at `far`."""
 
     def echo() -> None:
         with server.accept()[0] as accepted:
@@ -107,7 +120,7 @@ def echo_through(near: Client, far: Client, node: str) -> Iterator[socket.socket
 
 
 def round_trips(near: Client, node: str, connection: socket.socket) -> dict[str, float]:
-    """Medians in ms, of pings and of bytes through the tunnel, taken in turn."""
+    """Return the median round trip in ms: predicted, of a ping, and through the tunnel."""
     rows = []
     for _ in range(ROUND_TRIPS):
         (ping,) = near.post("/v1/ping", node=node)["pings"]
@@ -124,7 +137,8 @@ def _tunnel(daemons: Line) -> Table:
     with echo_through(daemons.client(0), daemons.client(1), "n1") as connection:
         times = round_trips(daemons.client(0), "n1", connection)
         sender = threading.Thread(target=connection.sendall, args=(bytes(TUNNEL_BYTES),))
-        began, left = time.perf_counter(), TUNNEL_BYTES
+        began = time.perf_counter()
+        left = TUNNEL_BYTES
         sender.start()
         while left:
             left -= len(connection.recv(1 << 20))
@@ -135,8 +149,8 @@ def _tunnel(daemons: Line) -> Table:
 
 
 @contextmanager
-def _under_a_sky(folder: Path) -> Iterator[dict[str, int]]:
-    """London and CHAIN, a process each, with light emulated; yields their process ids."""
+def _constellation(folder: Path) -> Iterator[dict[str, int]]:
+    """Start daemons for London and `CHAIN` with emulated light, and yield their pids by name."""
     sky = ["--constellation", "iridium", "--stations", "London", "--emulate-light"]
     sky += ["--epoch", format_epoch(parse_instant(EPOCH), MissionClock().real())]
     facts = {"London": up(folder / "London", *sky, "--city", "London", "--slots", "0")}
@@ -146,7 +160,7 @@ def _under_a_sky(folder: Path) -> Iterator[dict[str, int]]:
             facts[name] = up(folder / name, *sky, "--satellite", name)
             london.post("/v1/connect", address=facts[name]["addresses"][0])
         patience.until(partial(_reach_each_other, folder), 60)
-        for name in CHAIN:  # they know each other now: the plan alone links them
+        for name in CHAIN:  # The nodes know each other now, so the planned links suffice.
             london.post("/v1/disconnect", node=name)
         patience.until(partial(_reach_each_other, folder, by_plan=True), 60)
         yield {name: each["pid"] for name, each in facts.items()}
@@ -168,7 +182,7 @@ def _tunnel_with_light(folder: Path) -> Table:
     near = Client(folder / "London")
     with echo_through(near, Client(folder / CHAIN[1]), CHAIN[1]) as connection:
         times = round_trips(near, CHAIN[1], connection)
-    head = ("tunnel with light", "predicted (ms)", "software, by ping (ms)", "TCP beyond both (ms)")
+    head = ("tunnel, emulated light", "predicted (ms)", "ping adds (ms)", "tunnel adds (ms)")
     figures = (
         times["predicted"],
         times["ping"] - times["predicted"],
@@ -180,25 +194,33 @@ def _tunnel_with_light(folder: Path) -> Table:
 
 
 def _chat(folder: Path, pids: dict[str, int]) -> Table:
-    """A satellite that is stopped says no goodbye, as one that dies in orbit."""
+    """Tabulate the speed of a language model, without a failure and with the loss of a stage.
+
+    The stage's daemon is frozen with SIGSTOP, so that it falls silent as a failed satellite would,
+    without closing its connections.
+    """
     where = ["--on", ",".join(CHAIN), "--stages", "3", "--home", folder / "London"]
     subprocess.run(
         [*MESHD, "serve", CHAT_MODEL, "--name", "chat", *where], check=True, capture_output=True
     )
-    london, stop = Client(folder / "London"), partial(os.kill, pids[CHAIN[1]], signal.SIGSTOP)
-    answers = {"calm": ask_chat(london, lambda: None), "one lost": ask_chat(london, stop)}
+    london = Client(folder / "London")
+    stop = partial(os.kill, pids[CHAIN[1]], signal.SIGSTOP)
+    answers = {
+        "no failure": ask_chat(london, lambda: None),
+        "one stage lost": ask_chat(london, stop),
+    }
     head = ("tokens/s", "bound", "share", "compute (ms)", "light (ms)", "gap (ms)", "same text")
     table = Table(CHAT_MODEL, *head, box=None)
     for what, (text, speed) in answers.items():
         rates = speed["tokens_per_s"], speed["bound_tokens_per_s"]
         times = speed["compute_ms"], speed["light_ms"], speed["gap_ms_max"]
-        is_same = "yes" if text == answers["calm"][0] else "no"
+        is_same = "yes" if text == answers["no failure"][0] else "no"
         table.add_row(what, *map(str, (*rates, f"{rates[0] / rates[1]:.0%}", *times, is_same)))
     return table
 
 
-def _hand_overs() -> Table:
-    table = Table("antennas, sky at 60 times", "frames", "lost", "gaps (ms)", box=None)
+def _handovers() -> Table:
+    table = Table("satellites linked", "frames", "lost", "gaps (ms)", box=None)
     for antennas, ground in (("all in view", ""), ("one", "highest")):
         facts = trio.run(partial(stream_demo, "London", lambda line: None, ground=ground))
         table.add_row(

@@ -1,4 +1,4 @@
-"""A file from the first node to the last, over relays side by side, in the simulator."""
+"""Simulates a file transfer between two nodes over one or more parallel relays."""
 
 from __future__ import annotations
 
@@ -14,10 +14,17 @@ from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.world import World
 
 START = 1_000 * SECOND
+"""Time at which all contacts begin."""
 
 
 def side_by_side(mbps: Sequence[float], light_ms: int) -> World:
-    """A relay for each rate, which is that of its second link; the first has the highest."""
+    """Return a started world in which parallel relays join the first node to the last.
+
+    Args:
+        mbps: The rate of each relay's link to the last node. All links from the first node have the
+            highest of these rates.
+        light_ms: The one-way delay of every link.
+    """
     last = len(mbps) + 1
     pairs = [pair for relay in range(1, last) for pair in ((0, relay), (relay, last))]
     contacts = [(*pair, START, START + 2 * HOUR) for pair in pairs]
@@ -31,7 +38,7 @@ def side_by_side(mbps: Sequence[float], light_ms: int) -> World:
 
 
 def simulated_s(world: World, size: int) -> float:
-    """Part by part, as `meshd blob get` does."""
+    """Fetch `size` bytes part by part, as `meshd blob get` does, and return the time taken."""
     source, *_, target = world.hosts.values()
     began = world.now
     for offset in range(0, size, FILE_PART_BYTES):

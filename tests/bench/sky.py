@@ -1,4 +1,4 @@
-"""Propagation of many orbits and reading of elements, beside sgp4 and plain numpy."""
+"""Measures orbit propagation and catalogue parsing against the sgp4 package and NumPy."""
 
 from __future__ import annotations
 
@@ -23,28 +23,30 @@ from meshd.sky.timescale import julian_dates
 from tests.bench.measure import Row, median_s
 
 READ = 8_325
-"""The size of Starlink's catalogue in September 2025."""
+"""Number of element sets to parse: the size of Starlink's catalogue in September 2025."""
 
 
 def rows() -> list[Row]:
-    """States of 100,000 and a million satellites, and the time to read a catalogue."""
+    """Time the propagation of 100,000 and a million satellites, and the parsing of a catalogue."""
     hundred = CircularJ2.of(shells_of("odc-100k"))
     million = CircularJ2.of(shells_of("odc-1m"))
     at = np.array([WALKER_EPOCH + 10**15])
     baselines = {"numpy, J2": plain_seconds(at), "sgp4 SatrecArray": sgp4_seconds(at)}
     ours = median_s(lambda: hundred.states(at))
     results = [
-        Row(f"states of {hundred.count:,} satellites", ours, name, took)
+        Row(f"propagate {hundred.count:,} satellites", ours, name, took)
         for name, took in baselines.items()
     ]
     took = median_s(lambda: million.states(at))
-    results.append(Row(f"states of {million.count:,} satellites", took))
-    results.append(Row("sky of odc-1m, names and all", median_s(lambda: sky_from_preset("odc-1m"))))
+    results.append(Row(f"propagate {million.count:,} satellites", took))
+    results.append(
+        Row("build the preset odc-1m, with names", median_s(lambda: sky_from_preset("odc-1m")))
+    )
     return [*results, *reading()]
 
 
 def plain_seconds(at: np.ndarray[tuple[int], np.dtype[np.int64]]) -> float:
-    """The same orbits in plain numpy, with an array for each element."""
+    """Time the propagation of the preset odc-100k by a straightforward NumPy implementation."""
     columns = []
     for shell in shells_of("odc-100k"):
         rates = j2_rates_rad_s(shell.altitude_km, shell.inclination_deg)
@@ -54,13 +56,19 @@ def plain_seconds(at: np.ndarray[tuple[int], np.dtype[np.int64]]) -> float:
         fixed = [np.full(shell.total, value) for value in (*constants, rates.node, rates.latitude)]
         columns.append([*fixed, 2 * math.pi * plane / shell.planes, 2 * math.pi * lead])
     r, i, node_rate, rate, node, latitude = (np.concatenate(c) for c in zip(*columns, strict=True))
-    ci, si = np.cos(i), np.sin(i)
+    ci = np.cos(i)
+    si = np.sin(i)
 
     def states() -> tuple[object, object]:
         t = (at[0] - WALKER_EPOCH) / 1e9
-        n, u = node + node_rate * t, latitude + rate * t
-        cn, sn, cu, su = np.cos(n), np.sin(n), np.cos(u), np.sin(u)
-        x, y = r * (cn * cu - sn * su * ci), r * (sn * cu + cn * su * ci)
+        n = node + node_rate * t
+        u = latitude + rate * t
+        cn = np.cos(n)
+        sn = np.sin(n)
+        cu = np.cos(u)
+        su = np.sin(u)
+        x = r * (cn * cu - sn * su * ci)
+        y = r * (sn * cu + cn * su * ci)
         vx = r * rate * (-cn * su - sn * cu * ci) - node_rate * y
         vy = r * rate * (-sn * su + cn * cu * ci) + node_rate * x
         return np.stack([x, y, r * su * si], axis=1), np.stack([vx, vy, r * rate * cu * si], axis=1)
@@ -69,6 +77,7 @@ def plain_seconds(at: np.ndarray[tuple[int], np.dtype[np.int64]]) -> float:
 
 
 def sgp4_seconds(at: np.ndarray[tuple[int], np.dtype[np.int64]]) -> float:
+    """Time the propagation of as many orbits as odc-100k has by the sgp4 package."""
     records = []
     for shell in shells_of("odc-100k"):
         turns = mean_motion_rad_s(shell.altitude_km) * 60
@@ -77,12 +86,13 @@ def sgp4_seconds(at: np.ndarray[tuple[int], np.dtype[np.int64]]) -> float:
             angles = (0.0, math.radians(shell.inclination_deg), number * 0.1 % 6.28, turns, 0.0)
             record.sgp4init(WGS72, "i", 1, 27_000.0, 0.0, 0.0, 0.0, 1e-6, *angles)
             records.append(record)
-    array, (jd, fraction) = SatrecArray(records), julian_dates(at)
+    array = SatrecArray(records)
+    (jd, fraction) = julian_dates(at)
     return median_s(lambda: array.sgp4(jd, fraction), runs_max=5)
 
 
 def reading() -> list[Row]:
-    """A CSV of elements to a sky, beside the sgp4 package's own reader."""
+    """Time the conversion of an OMM catalogue in CSV to a `Sky`, against sgp4's own reader."""
     head = (
         "OBJECT_NAME,OBJECT_ID,EPOCH,MEAN_MOTION,ECCENTRICITY,INCLINATION,RA_OF_ASC_NODE,"
         "ARG_OF_PERICENTER,MEAN_ANOMALY,EPHEMERIS_TYPE,CLASSIFICATION_TYPE,NORAD_CAT_ID,"
@@ -100,6 +110,4 @@ def reading() -> list[Row]:
 
     took = median_s(lambda: sky_from_catalog(parse_catalog(text)), runs_max=5)
     baseline_s = median_s(theirs, runs_max=5)
-    return [
-        Row(f"OMM in CSV of {READ:,} to a sky, checked", took, "sgp4.omm, unchecked", baseline_s)
-    ]
+    return [Row(f"read and validate {READ:,} OMM rows", took, "sgp4.omm, no checks", baseline_s)]

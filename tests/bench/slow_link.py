@@ -1,4 +1,7 @@
-"""A TCP relay on loopback with a rate and a delay: the same link for a blob and a plain copy."""
+"""A TCP relay on loopback that emulates a link with a limited rate and a delay.
+
+Blob transfers and plain TCP copies go through the same relay, so that they can be compared.
+"""
 
 from __future__ import annotations
 
@@ -11,14 +14,16 @@ from queue import SimpleQueue
 from typing import Any
 
 LOOPBACK = "127.0.0.1"
+"""The address on which the relay and its servers listen."""
 
 
 @contextmanager
 def slow_link(port: int, mbps: float, rtt_ms: float) -> Iterator[int]:
-    """Yields a port whose first connection leads to `port`."""
+    """Yield a local port whose first connection is relayed to `port` over the emulated link."""
 
     def relay() -> None:
-        near, far = listener.accept()[0], socket.create_connection((LOOPBACK, port))
+        near = listener.accept()[0]
+        far = socket.create_connection((LOOPBACK, port))
         for source, target in ((near, far), (far, near)):
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             flying: SimpleQueue[tuple[float, bytes]] = SimpleQueue()
@@ -52,7 +57,10 @@ def _deliver(flying: SimpleQueue, target: socket.socket) -> None:
 
 
 def plain_copy_s(size: int, mbps: float, rtt_ms: float) -> float:
-    """From a request to the last byte. The relay ends TCP, so there is no slow start."""
+    """Time a plain TCP copy over the emulated link, from the request to the last byte.
+
+    The relay terminates TCP at each side, so the copy has no slow start.
+    """
 
     def serve() -> None:
         with server.accept()[0] as peer:
@@ -65,7 +73,8 @@ def plain_copy_s(size: int, mbps: float, rtt_ms: float) -> float:
             slow_link(server.getsockname()[1], mbps, rtt_ms) as port,
             socket.create_connection((LOOPBACK, port)) as client,
         ):
-            began, left = time.perf_counter(), size
+            began = time.perf_counter()
+            left = size
             client.sendall(b"?")
             while left:
                 data = client.recv(1 << 20)

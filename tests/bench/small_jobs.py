@@ -1,6 +1,6 @@
-"""Tiny jobs on real daemons, by the public interface alone, so that any release can be measured.
+"""Measures tiny jobs on real daemons through the public client and commands.
 
-Run as a script with a tree in PYTHONPATH, it prints one JSON object.
+When run as a script, it prints its results as one JSON object.
 """
 
 from __future__ import annotations
@@ -19,7 +19,11 @@ from wasmtime import wat2wasm
 
 from meshd.client import Job, Mesh, Placement
 
-LONE_JOBS, SHARDS = 30, 1_000
+LONE_JOBS = 30
+"""Number of one-shard jobs from which the median latency is taken."""
+
+SHARDS = 1_000
+"""Number of shards in the job that measures throughput."""
 
 ECHO = """(module
   (import "wasi_snapshot_preview1" "args_get" (func $args (param i32 i32) (result i32)))
@@ -28,14 +32,15 @@ ECHO = """(module
   (func (export "_start")
     (drop (call $args (i32.const 16) (i32.const 64)))
     (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 8)))))"""
-"""Writes the first eight bytes of its argument: no two outputs are the same blob."""
+"""A WebAssembly program that outputs eight bytes of its argument, so that all outputs differ."""
 
 
 class Star:
-    """Daemons of one slot, each linked to the first."""
+    """Daemons with one slot each, all linked to the first, which receives the jobs."""
 
     def __init__(self, folder: Path) -> None:
-        self.folder, self.mesh = folder, Mesh(folder / "0")
+        self.folder = folder
+        self.mesh = Mesh(folder / "0")
         self.daemons: list[psutil.Process] = []
         self._next = 10_000_000
         (folder / "echo.wasm").write_bytes(wat2wasm(ECHO))
@@ -46,7 +51,9 @@ class Star:
         return subprocess.run(line, capture_output=True, text=True, check=True).stdout.strip()
 
     def grow(self, count: int) -> float:
-        """Returns how long a start took."""
+        """Start daemons until there are `count`, and return their median start-up time in
+        seconds.
+        """
         times = []
         for number in range(len(self.daemons), count):
             began = time.perf_counter()
@@ -62,9 +69,11 @@ class Star:
         return statistics.median(times)
 
     def run(self, shards: int, *nodes: str) -> None:
+        """Run a job of `shards` shards, only on `nodes` if any are given, and check its outputs."""
         span = self._next, self._next + shards
         self._next += shards
-        model, where = str(self.folder / "echo.wasm"), Placement(nodes=nodes)
+        model = str(self.folder / "echo.wasm")
+        where = Placement(nodes=nodes)
         job = Job(
             kind="wasm",
             model=model,
@@ -73,16 +82,18 @@ class Star:
             shards=shards,
             placement=where,
         )
-        if hasattr(self.mesh, "run"):
-            outputs = self.mesh.run(job)
-        else:
-            self.mesh.wait(name := self.mesh.submit(job))
-            outputs = self.mesh.result(name)
+        outputs = self.mesh.run(job)
         assert list(map(int, outputs)) == list(range(*span))
 
     def measure(self, work: Callable[[], object], times: int) -> tuple[float, float, float]:
-        """In ms: the median time; the mean processor time of the first daemon, and of all."""
-        before, took = [sum(each.cpu_times()[:2]) for each in self.daemons], []
+        """Call `work` repeatedly, and return the cost of one call in milliseconds.
+
+        Returns:
+            The median wall time, the mean CPU time of the first daemon, and the mean CPU time of
+                all daemons together.
+        """
+        before = [sum(each.cpu_times()[:2]) for each in self.daemons]
+        took = []
         for _ in range(times):
             began = time.perf_counter()
             work()
@@ -94,6 +105,7 @@ class Star:
 
 
 def figures(star: Star) -> dict[str, float]:
+    """Run all measurements, and return the results keyed by their labels in the table."""
     start_s = star.grow(3)
     resident = star.daemons[1].memory_info().rss / 1e6
     lone = star.measure(lambda: star.run(1, "n1"), LONE_JOBS)
@@ -102,15 +114,15 @@ def figures(star: Star) -> dict[str, float]:
     star.grow(9)
     nine = star.measure(lambda: star.run(SHARDS), 1)
     return {
-        "a job of one shard on a neighbour, submitted to result, ms": lone[0],
-        "its processor time, all 3 daemons, ms": lone[2],
-        "1,000 shards on 3 daemons, submitted to results, ms": three[0],
-        "the same on 9 daemons, ms": nine[0],
-        "processor time of their scheduler, ms a shard": nine[1] / SHARDS,
-        "of all 9 daemons, ms a shard": nine[2] / SHARDS,
-        "a daemon without a sky, resident, MB": resident,
-        "its start, s": start_s,
-        "meshd status, ms": command[0],
+        "one-shard job on a neighbour, submission to result (ms)": lone[0],
+        "CPU time of that job, total of 3 daemons (ms)": lone[2],
+        "1,000 shards on 3 daemons, submission to results (ms)": three[0],
+        "1,000 shards on 9 daemons, submission to results (ms)": nine[0],
+        "CPU time per shard, coordinator of 9 daemons (ms)": nine[1] / SHARDS,
+        "CPU time per shard, total of 9 daemons (ms)": nine[2] / SHARDS,
+        "resident memory of a daemon without a constellation (MB)": resident,
+        "start-up time of that daemon (s)": start_s,
+        "run time of meshd status (ms)": command[0],
     }
 
 

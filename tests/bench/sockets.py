@@ -1,6 +1,6 @@
-"""Real sockets: daemons in a process each, beside a raw py-libp2p stream of the same run.
+"""Measures throughput and latency between real daemons, against a raw py-libp2p stream.
 
-`python -m tests.bench.sockets offer HOME ADDRESS NODE` is a daemon that sends packets.
+`python -m tests.bench.sockets offer HOME ADDRESS NODE` runs the daemon that generates packets.
 """
 
 from __future__ import annotations
@@ -24,16 +24,23 @@ from tests.bench.measure import ROOT
 from tests.bench.raw import raw_mb_s
 
 BLOB_BYTES = 96_000_000
+"""Size of the blob whose transfer is timed."""
+
 RUNS = 3
+"""Number of throughput measurements, of which the median is reported."""
+
 IDLE_S = 20.0
+"""Time over which the CPU use of an idle daemon is averaged."""
 
 PACKETS = 20_000
+"""Number of 256-byte packets sent to measure the forwarding rate."""
+
 OFFERED_MAX = 512
-"""Packets of 256 bytes that the next daemon has not accepted yet."""
+"""Maximum number of packets that the sender has offered but the relay has not accepted."""
 
 
 def bulk_mb_s(mesh: Line, hops: int) -> float:
-    """Throughput of a blob from the first daemon to one `hops` away, stored and verified."""
+    """Return the MB/s at which a daemon `hops` away fetches, verifies and stores a blob."""
     cid = mesh.client(0).put_blob(os.urandom(BLOB_BYTES))
     started = time.perf_counter()
     rows = mesh.client(hops).lines_of(f"/v1/blobs/{cid}/fetch", node="n0")
@@ -47,7 +54,7 @@ def bulk_mb_s(mesh: Line, hops: int) -> float:
 
 
 def ping_ms(mesh: Line, hops: int) -> float:
-    """The median round trip of 40 pings."""
+    """Return the median round-trip time of 40 pings to the daemon that is `hops` away."""
     report = mesh.client(0).post("/v1/ping", node=f"n{hops}", count=40, interval_s=0.05)
     return statistics.median(row["measured_rtt_ms"] for row in report["pings"] if row["ok"])
 
@@ -59,8 +66,11 @@ def cpu_share(process: psutil.Process, seconds: float) -> float:
 
 
 def forwarding(mesh: Line, folder: Path) -> tuple[float, float]:
-    """Packets a second through the second daemon, from a sender beside it to the first; and the
-    processor time a packet in seconds, which is more accurate under load.
+    """Send packets through the second daemon to the first, and measure the relay.
+
+    Returns:
+        The packets forwarded per second, and the relay's CPU seconds per packet. The latter is more
+            reliable on a busy machine.
     """
     middle = mesh.process(1)
     before = sum(middle.cpu_times()[:2])
@@ -72,12 +82,13 @@ def forwarding(mesh: Line, folder: Path) -> tuple[float, float]:
 
 
 def show(console: Console) -> None:
-    """Print throughput, packet rate, delay, and the cost of an idle daemon."""
+    """Print the throughput, packet rate and latency of links, and the CPU use of an idle daemon."""
     with tempfile.TemporaryDirectory() as folder, line(Path(folder), 4) as mesh:
         idle = mesh.process(3)
         time.sleep(10.0)  # until gossip has settled
         share = cpu_share(idle, IDLE_S)
-        one_hop_ms, three_hops_ms = ping_ms(mesh, 1), ping_ms(mesh, 3)
+        one_hop_ms = ping_ms(mesh, 1)
+        three_hops_ms = ping_ms(mesh, 3)
         rate, packet_s = forwarding(mesh, Path(folder))
         rounds = [
             (raw_mb_s(1), bulk_mb_s(mesh, 1), raw_mb_s(3), bulk_mb_s(mesh, 3)) for _ in range(RUNS)
@@ -85,20 +96,20 @@ def show(console: Console) -> None:
     raw, one_hop, relayed, three_hops = (
         statistics.median(values) for values in zip(*rounds, strict=True)
     )
-    table = Table(box=None)
-    for title in ("real sockets", "found", "goal"):
-        table.add_column(title, justify="left" if title == "real sockets" else "right")
+    table = Table("measurement", box=None)
+    table.add_column("result", justify="right")
     hop_ms = (three_hops_ms - one_hop_ms) / 4
-    table.add_row("a stream of py-libp2p, raw", f"{raw:.1f} MB/s", "")
-    table.add_row("... through two relays", f"{relayed:.1f} MB/s, {relayed / raw:.0%} of raw", "")
-    table.add_row("a blob over one hop", f"{one_hop:.1f} MB/s, {one_hop / raw:.0%} of raw", "70%")
-    table.add_row(
-        "a blob over three hops", f"{three_hops:.1f} MB/s, {three_hops / raw:.0%} of raw", "50%"
-    )
-    table.add_row("what a hop adds, one way, median", f"{hop_ms:.2f} ms", "1.2 ms")
-    table.add_row("packets through one daemon", f"{rate:,.0f} /s", "8,000 /s")
-    table.add_row("what one takes there of a core", f"{packet_s * 1e6:,.0f} us", "125 us")
-    table.add_row("an idle daemon, of a core", f"{share:.1%}", "1%")
+    table.add_row("raw py-libp2p stream, one hop", f"{raw:.1f} MB/s")
+    for label, mb_s in (
+        ("raw py-libp2p stream, three hops", relayed),
+        ("blob, one hop", one_hop),
+        ("blob, three hops", three_hops),
+    ):
+        table.add_row(label, f"{mb_s:.1f} MB/s, {mb_s / raw:.0%} of raw")
+    table.add_row("one-way latency added per hop, median", f"{hop_ms:.2f} ms")
+    table.add_row("packets forwarded by one daemon", f"{rate:,.0f} /s")
+    table.add_row("CPU time per forwarded packet", f"{packet_s * 1e6:,.0f} us")
+    table.add_row("CPU use of an idle daemon, share of one core", f"{share:.1%}")
     console.print(table)
 
 
@@ -121,12 +132,11 @@ async def offer(home: Path, address: str, to: str) -> None:
         await nursery.start(daemon.shared.pool.run)
         await nursery.start(daemon.run)
         await daemon.api.links.connect(ConnectRequest(address))
-        unaccepted, inbox, node = (
-            daemon.node.forwarder._custody.packets,
-            daemon.driver._inbox,
-            NodeId(to),
-        )
-        router, clock = daemon.node.router, daemon.shared.clock
+        unaccepted = daemon.node.forwarder._custody.packets
+        inbox = daemon.driver._inbox
+        node = NodeId(to)
+        router = daemon.node.router
+        clock = daemon.shared.clock
         await _until(lambda: router.next_hop(node, clock.now(), (), 256) is not None)
         started = time.perf_counter()
         for number in range(PACKETS):

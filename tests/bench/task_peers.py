@@ -1,4 +1,7 @@
-"""Tiny tasks a second under Dask or Ray with three workers: `python task_peers.py dask`."""
+"""Measures the rate of tiny tasks in Dask or Ray with three workers.
+
+Usage: `python task_peers.py dask` or `python task_peers.py ray`.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +14,7 @@ from typing import Any
 
 
 def rates(run: Callable[[range], Any]) -> list[float]:
-    """One by one, and 1,000 at once."""
+    """Return the tasks per second when they are submitted one at a time, and 1,000 at once."""
     run(range(100))
     began = time.perf_counter()
     for number in range(100, 200):

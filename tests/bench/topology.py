@@ -1,7 +1,6 @@
-"""The mesh of a real catalogue, beside the goals of the project.
+"""Measures the contact plan of a real catalogue: its cost, connectivity and latencies.
 
-The catalogue is the OneWeb one that comes with the simulator, or any file of elements:
-`python -m tests.bench.topology FILE`, which runs alone, in fresh memory.
+`python -m tests.bench.topology FILE` measures any file of orbital elements and prints JSON.
 """
 
 from __future__ import annotations
@@ -9,7 +8,7 @@ from __future__ import annotations
 import json
 import sys
 import time
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -29,69 +28,59 @@ from protocols.types import HOUR, MILLISECOND, MINUTE, Instant
 from tests.bench.measure import ROOT, in_a_process, memory_peak_mb
 
 BUNDLED = ROOT / "sim" / "experiments" / "oneweb-2025-09-23.tle"
+"""The OneWeb catalogue that comes with the simulator."""
+
 REAL = ROOT.parent / "shared" / "catalog" / "starlink-2025-09-23.tle"
+"""Starlink's catalogue, which is not part of the repository. It is used if it exists."""
+
 STATIONS = 100
-ROUTES = (("London", "New York", 43.0), ("London", "Singapore", 81.0), ("Sydney", "Tokyo", None))
+"""Number of cities in the plan that includes ground stations."""
+
+ROUTES = (("London", "New York"), ("London", "Singapore"), ("Sydney", "Tokyo"))
+"""The pairs of cities whose round-trip times are measured."""
+
 UPDATED = 15
+"""Approximate number of satellites whose elements are changed, to time updates and test
+stability.
+"""
 
-
-@dataclass(frozen=True, slots=True)
-class Goal:
-    """One line of the table: a figure, its unit, and its greatest or least allowed value."""
-
-    what: str
-    unit: str
-    goal: float | None = None
-    least: bool = False
-
-
-GOALS = {
-    "lasers_s": Goal("2-hour plan, lasers", "s", 6.0),
-    "ground_s": Goal(f"2-hour plan, lasers and {STATIONS} stations", "s", 12.0),
-    "plan_mb": Goal("its lasers packed", "MB", 0.5),
-    "memory_mb": Goal("memory, most", "MB", 1_000.0),
-    "next_s": Goal("the plan of the next 10 minutes, from the last", "s"),
-    "mend_ms": Goal("one satellite's elements change", "ms", 50.0),
-    "largest_component": Goal("largest component, at the least", "", 0.999, least=True),
-    "degree": Goal("links of a satellite, 4 terminals", "", 3.95, least=True),
-    "degree_3": Goal("links of a satellite, 3 terminals", "", 2.95, least=True),
-    "acquisitions": Goal("acquisitions a satellite an hour, a join included", "", 0.4),
-    "noise": Goal("links changed by 1e-9 of noise", "", 0.0),
-    **{
-        f"{a}-{b}": Goal(f"{a}-{b}, median round trip of an hour", "ms", most)
-        for a, b, most in ROUTES
-    },
-    "unreachable": Goal("of those, instants without a way", "", 0.0),
+FIGURES = {
+    "lasers_s": ("build a 2-hour plan, laser links only", "s"),
+    "ground_s": (f"build a 2-hour plan, laser links and {STATIONS} stations", "s"),
+    "plan_mb": ("encoded size of the plan of laser links", "MB"),
+    "memory_mb": ("peak memory", "MB"),
+    "next_s": ("advance the plan by 10 minutes", "s"),
+    "mend_ms": ("update the plan for new elements of one satellite", "ms"),
+    "largest_component": ("minimum fraction of satellites in the largest component", ""),
+    "degree": ("links per satellite, 4 terminals", ""),
+    "degree_3": ("links per satellite, 3 terminals", ""),
+    "acquisitions": ("link acquisitions per satellite and hour", ""),
+    "noise": ("links changed by a relative error of 1e-9 in the elements", ""),
+    **{f"{a}-{b}": (f"{a} to {b}, median round trip over an hour", "ms") for a, b in ROUTES},
+    "unreachable": ("samples of these routes without a path", ""),
 }
+"""The label and unit of each result of `measure`, in the order of the table."""
 
 
 def show(console: Console) -> None:
-    """Print the figures of the real catalogue if it is there, else of the bundled one."""
+    """Print the figures for Starlink's catalogue if it is present, and otherwise for OneWeb's."""
     file = REAL if REAL.exists() else BUNDLED
     figures = in_a_process("topology", file)
-    table = Table(
-        box=None, title=f"{file.name}, {figures['satellites']:,} satellites", title_justify="left"
-    )
-    for title in ("what", "figure", "asked"):
-        table.add_column(title, justify="left" if title == "what" else "right", no_wrap=True)
-    for name, figure_goal in GOALS.items():
-        bound = (
-            ""
-            if figure_goal.goal is None
-            else f"{'>=' if figure_goal.least else '<='} {figure_goal.goal:g}"
-        )
-        table.add_row(figure_goal.what, f"{figures[name]:.4g} {figure_goal.unit}", bound)
+    table = Table(f"{file.name}, {figures['satellites']:,} satellites", box=None)
+    table.add_column("result", justify="right", no_wrap=True)
+    for name, (label, unit) in FIGURES.items():
+        table.add_row(label, f"{figures[name]:.4g} {unit}")
     console.print(table)
 
 
 def measure(file: Path) -> dict[str, Any]:
-    """All figures of one catalogue; the window spans two blocks."""
+    """Measure one catalogue, over a window in which the link policy reselects its links."""
     sky = load_sky([str(file)]).sky
     epochs = sky.satellites.epochs()
     assert epochs is not None
     start = int(np.median(epochs)) // BLOCK_NS * BLOCK_NS - 30 * MINUTE
     policy = policy_for(sky)
-    build_plan(sky, policy, start, start + MINUTE)  # kernels are loaded, not compiled: see setup
+    build_plan(sky, policy, start, start + MINUTE)  # Load the kernels before timing anything.
     with_stations = sky.with_stations([find_city(row[0]) for row in CITIES[:STATIONS]])
     ground_s, _ = _timed(with_stations, start, start + 2 * HOUR)
     memory_mb = memory_peak_mb()
@@ -125,7 +114,7 @@ def _timed(sky: Sky, start: Instant, end: Instant) -> tuple[float, ContactPlan]:
 
 
 def _update_ms(sky: Sky, plan: ContactPlan) -> float:
-    """The median over satellites that each move 7 km along their orbit."""
+    """Return the median time to update the plan after a satellite moves 7 km along its orbit."""
     spent = []
     for satellite in range(0, sky.n_satellites, sky.n_satellites // UPDATED):
         e = sky.elements[satellite]
@@ -137,6 +126,7 @@ def _update_ms(sky: Sky, plan: ContactPlan) -> float:
 
 
 def _noise(sky: Sky, start: Instant) -> int:
+    """Return the number of links that change when some elements are perturbed by 1e-9."""
     block = start // BLOCK_NS
     nudged = sky
     before = select_pairs(sky, policy_for(sky), block).pairs
@@ -148,11 +138,11 @@ def _noise(sky: Sky, start: Instant) -> int:
 
 
 def _routes(sky: Sky, start: Instant) -> dict[str, float]:
-    names = sorted({name for a, b, _ in ROUTES for name in (a, b)})
+    names = sorted({name for a, b in ROUTES for name in (a, b)})
     with_stations = sky.with_stations([find_city(name) for name in names])
     plan = build_plan(with_stations, policy_for(with_stations), start, start + HOUR)
     results: dict[str, float] = {"unreachable": 0}
-    for a, b, _ in ROUTES:
+    for a, b in ROUTES:
         ends = plan.index_of(a), plan.index_of(b)
         routes = [snapshot_route(plan, *ends, at) for at in range(start, start + HOUR, 3 * MINUTE)]
         trips = [route.rtt_ns / MILLISECOND for route in routes if route is not None]

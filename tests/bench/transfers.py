@@ -1,4 +1,4 @@
-"""Blobs where links are the limit: beside a plain TCP copy, and over one and three paths."""
+"""Measures blob transfers over slow links: against plain TCP, and over one and three paths."""
 
 from __future__ import annotations
 
@@ -17,13 +17,19 @@ from tests.bench.simulated_transfers import side_by_side, simulated_s
 from tests.bench.slow_link import plain_copy_s, slow_link
 
 LINKS = ((1, 40, 3 << 20), (50, 40, 100_000_000), (100, 150, 300_000_000))
-"""Mb/s, round trip in ms, bytes."""
+"""The single-link cases, each as (rate in Mb/s, round-trip time in ms, blob size in bytes)."""
 
-PATH_MBPS, PATHS_BYTES = 40, 500_000_000
+PATH_MBPS = 40
+"""Rate of each link in the multipath case."""
+
+PATHS_BYTES = 500_000_000
+"""Size of the blob in the multipath case."""
 
 
 def fetch_s(mesh: Line, at: int, size: int) -> float:
-    """New bytes from the first daemon to another, stored and verified."""
+    """Store a random blob at the first daemon, and return how long daemon `at` takes to
+    fetch it.
+    """
     cid = mesh.client(0).put_blob(os.urandom(size))
     began = time.perf_counter()
     with closing(mesh.client(at).lines_of(f"/v1/blobs/{cid}/fetch", node="n0")) as rows:
@@ -33,6 +39,7 @@ def fetch_s(mesh: Line, at: int, size: int) -> float:
 
 
 def blob_s(size: int, mbps: float, rtt_ms: float) -> float:
+    """Return the time to fetch a blob between two daemons over an emulated slow link."""
     with tempfile.TemporaryDirectory() as folder, line(Path(folder), 1) as mesh:
         mesh.start(1)
         head, port, tail = re.split(r"/tcp/(\d+)", mesh.facts[0]["addresses"][0])
@@ -43,7 +50,7 @@ def blob_s(size: int, mbps: float, rtt_ms: float) -> float:
 
 
 def paths_s(size: int) -> tuple[float, float]:
-    """Over one relay, then over three side by side."""
+    """Return the times to fetch a blob through one relay, and through three parallel relays."""
     rate = "--emulate-rate-mbps", str(PATH_MBPS)
     with tempfile.TemporaryDirectory() as folder, line(Path(folder), 3, *rate) as mesh:
         one = fetch_s(mesh, 2, size)
@@ -55,15 +62,17 @@ def paths_s(size: int) -> tuple[float, float]:
 
 
 def show(console: Console) -> None:
-    table = Table("a blob", "took", "beside", "ratio", "goal", box=None)
+    """Print the transfer time of each case, and its speed relative to its baseline."""
+    table = Table("blob transfer", "time", "baseline", "relative speed", box=None)
     for mbps, rtt_ms, size in LINKS:
-        plain, blob = plain_copy_s(size, mbps, rtt_ms), blob_s(size, mbps, rtt_ms)
-        what = f"{size / 1e6:.0f} MB at {mbps} Mb/s, {rtt_ms} ms"
-        table.add_row(what, f"{blob:.1f} s", f"TCP {plain:.1f} s", f"{plain / blob:.0%}", "90%")
+        plain = plain_copy_s(size, mbps, rtt_ms)
+        blob = blob_s(size, mbps, rtt_ms)
+        what = f"{size / 1e6:.0f} MB at {mbps} Mb/s, round trip {rtt_ms} ms"
+        table.add_row(what, f"{blob:.1f} s", f"TCP {plain:.1f} s", f"{plain / blob:.0%}")
     one, three = paths_s(PATHS_BYTES)
     what = f"{PATHS_BYTES / 1e6:.0f} MB, three paths of {PATH_MBPS} Mb/s"
-    table.add_row(what, f"{three:.1f} s", f"one path {one:.1f} s", f"{one / three:.2f}", "2.5")
+    table.add_row(what, f"{three:.1f} s", f"one path {one:.1f} s", f"{one / three:.0%}")
     one, three = (simulated_s(side_by_side([100] * count, 10), 10**10) for count in (1, 3))
-    what = "10 GB, three of 100 Mb/s, simulated"
-    table.add_row(what, f"{three:.0f} s", f"one path {one:.0f} s", f"{one / three:.2f}", "2.5")
+    what = "10 GB, three paths of 100 Mb/s, simulated"
+    table.add_row(what, f"{three:.0f} s", f"one path {one:.0f} s", f"{one / three:.0%}")
     console.print(table)

@@ -1,7 +1,8 @@
-"""Votes among few nodes: the coordinator of this release and of 0.1.0, in the same drawn worlds.
+"""Measures how often result verification reaches the correct answer when nodes are few.
 
-Each run of an honest node is upset by chance, each time in another way. Faulty nodes all repeat one
-wrong answer. A job has four shards; messages take no time, and a run one second.
+The real `JobCoordinator` runs against modelled nodes. A run on an honest node may suffer a random
+upset, which gives a different wrong output each time. Faulty nodes all return the same wrong
+output. Messages take no time, and each run takes one second.
 """
 
 from __future__ import annotations
@@ -27,18 +28,40 @@ from protocols.jobspec import JobSpec, ShardSpec
 from protocols.record import Beacon, Presence
 from protocols.types import HOUR, MILLISECOND, SECOND, JobId, NodeId
 
-RIGHT, WRONG = cid_of(b"right"), cid_of(b"wrong")
-JOB, LEADER, SHARDS, DEADLINE_S, SEEDS = JobId("j"), NodeId("n0"), 4, 120, 200
+RIGHT = cid_of(b"right")
+"""The correct output of every shard."""
+
+WRONG = cid_of(b"wrong")
+"""The output on which all faulty nodes agree."""
+
+JOB = JobId("j")
+"""Id of the simulated job."""
+
+LEADER = NodeId("n0")
+"""The coordinator's node, which runs no shards itself."""
+
+SHARDS = 4
+"""Number of shards in the job."""
+
+DEADLINE_S = 120
+"""Deadline of the job."""
+
+SEEDS = 200
+"""Number of jobs simulated for each case."""
 
 
 class Voters(NamedTuple):
+    """One case: a verification mode, the nodes that vote, and how they fail."""
+
     verify: str
     nodes: int
     faulty: int
+    """Number of nodes that always return the same wrong output."""
     upset: float
+    """Probability that a run on an honest node is corrupted."""
 
 
-WORLDS = (
+CASES = (
     Voters("dup", 2, 0, 0.1),
     Voters("dup", 3, 0, 0.3),
     Voters("dup", 3, 1, 0.3),
@@ -49,11 +72,15 @@ WORLDS = (
     Voters("dup", 2, 1, 0.3),
     Voters("dup", 5, 2, 0.3),
 )
-"""In the last but one no result may count; the last has more faulty nodes than `dup` allows."""
+"""The cases in the table.
+
+In the second to last, the two nodes never agree, so no result may be accepted. The last has more
+faulty nodes than `dup` tolerates.
+"""
 
 
 class Ballot:
-    """One job to its end."""
+    """One simulated job with verification."""
 
     def __init__(self, voters: Voters, seed: int, revision: int) -> None:
         nodes = [NodeId(f"n{site}") for site in range(voters.nodes + 1)]
@@ -67,19 +94,26 @@ class Ballot:
             router.handle(StatementAccepted(node, Presence(node, node, ()), 0), 0)
             loads.set_idle_beacon(node, Beacon(4 * (node != LEADER), 0, 0, 0, 1.0, ("command",)), 0)
         self._coordinator = JobCoordinator(LEADER, router, loads, Random(seed), revision=revision)
-        self._voters, self._rng = voters, Random(seed)
+        self._voters = voters
+        self._rng = Random(seed)
         self._faulty = self._rng.sample(nodes[1:], voters.faulty)
         self._running: list[tuple[NodeId, Offer]] = []
-        self.runs, self.results = 0, {}
+        self.runs = 0
+        self.results = {}
 
     def outcome(self) -> str:
-        """ "right", "wrong" or "none"."""
-        shards, coordinator = (ShardSpec(command=("x",)),) * SHARDS, self._coordinator
+        """Run the job to its end, and return "right", "wrong" or "none".
+
+        "wrong" means that a wrong output was accepted, and "none" that some shard has no result.
+        """
+        shards = (ShardSpec(command=("x",)),) * SHARDS
+        coordinator = self._coordinator
         spec = JobSpec("", "command", shards, verify=self._voters.verify, deadline_s=DEADLINE_S)
         self._perform(
             coordinator.submit(JobSubmitted(JOB, msgspec.msgpack.encode(spec)), SECOND), SECOND
         )
-        job, now = coordinator.store.jobs[JOB], SECOND
+        job = coordinator.store.jobs[JOB]
+        now = SECOND
         while job.running:
             now += SECOND
             for number, row in job.rows_held():
@@ -89,7 +123,8 @@ class Ballot:
                     ),
                     now,
                 )
-            ended, self._running = self._running, []
+            ended = self._running
+            self._running = []
             for node, offer in ended:
                 self._perform(coordinator.on_message(node, self._run(node, offer), now), now)
             self._perform(coordinator.wake(now), now)
@@ -119,7 +154,11 @@ class Ballot:
 
 
 def tally(voters: Voters, revision: int, seeds: int) -> Counter[str]:
-    """Jobs by their outcome; also "runs", and "shards" with the right result."""
+    """Simulate one job per seed, and count the jobs by outcome.
+
+    The counter also holds the total number of "runs", and of "shards" with the correct result.
+    `revision` selects the coordinator's behaviour, as listed in `meshd.core.revision`.
+    """
     counts = Counter[str]()
     for seed in range(seeds):
         ballot = Ballot(voters, seed, revision)
@@ -129,14 +168,12 @@ def tally(voters: Voters, revision: int, seeds: int) -> Counter[str]:
 
 
 def show(console: Console) -> None:
-    heads = "jobs right", "wrong", "runs a right shard"
-    table = Table(
-        "verify", "nodes", "faulty", "upset", *heads, "0.1.0: right", "wrong", "runs", box=None
-    )
-    for voters in WORLDS:
-        cells = list(map(str, voters))
-        for counts in (tally(voters, revision, SEEDS) for revision in (REVISION, 0)):
-            cells += [f"{counts[outcome] / SEEDS:.1%}" for outcome in ("right", "wrong")]
-            cells.append(f"{counts['runs'] / counts['shards']:.2f}" if counts["shards"] else "-")
-        table.add_row(*cells)
+    """Print the share of correct and wrong jobs, and the cost in runs, for each case."""
+    heads = "correct jobs", "wrong jobs", "runs per correct shard"
+    table = Table("verify", "nodes", "faulty nodes", "upset probability", *heads, box=None)
+    for voters in CASES:
+        counts = tally(voters, REVISION, SEEDS)
+        shares = (f"{counts[outcome] / SEEDS:.1%}" for outcome in ("right", "wrong"))
+        runs = f"{counts['runs'] / counts['shards']:.2f}" if counts["shards"] else "-"
+        table.add_row(*map(str, voters), *shares, runs)
     console.print(table)

@@ -1,6 +1,7 @@
-"""Whole nodes in a constellation: gossip, routing and forwarding, in events and node-hours.
+"""Measures how fast the simulator runs complete nodes, with gossip, routing and forwarding.
 
-`python -m tests.bench.whole CODE SECONDS` measures one world in this process and prints JSON.
+`python -m tests.bench.whole CODE SECONDS` measures one constellation in this process and prints
+JSON.
 """
 
 from __future__ import annotations
@@ -39,17 +40,23 @@ CITIES = (
     "Buenos Aires",
     "Seoul",
 )
+"""The ground stations between which packets are sent."""
+
 PACKETS_EVERY_NS = 100 * MILLISECOND
+"""Interval between packets, each of which joins a random pair of cities."""
+
 SETTLE_NS = 15 * SECOND
-"""Links are dialled and gossip has settled by then; the measurement starts after it."""
+"""Simulated time allowed for links to come up and gossip to settle, before measuring."""
 
 THOUSAND = {"D:550:53:1008/42/17": 60}
+"""The constellation code of the subject `whole`, with the simulated seconds to measure."""
+
 TEN_THOUSAND = {"D:550:53:10000/100/17": 10}
-"""Constellation, and seconds to run."""
+"""The constellation code of the subject `large`, with the simulated seconds to measure."""
 
 
 def world_of(code: str, seconds: int) -> World:
-    """A started world: a node for every satellite and city, a packet every tenth of a second."""
+    """Return a started world with a node at every site, and packets scheduled for `seconds`."""
     sky = sky_from_preset(code, [find_city(name) for name in CITIES])
     end = WALKER_EPOCH + SETTLE_NS + seconds * SECOND + 5 * MINUTE
     plan = build_plan(sky, policy_for(sky), WALKER_EPOCH, end)
@@ -67,15 +74,17 @@ def world_of(code: str, seconds: int) -> World:
 
 
 def measure(code: str, seconds: int) -> dict[str, float | str]:
-    """Build a world, let it settle, and measure the processor time of `seconds` simulated ones."""
+    """Build a world, let it settle, and measure the CPU time that simulating `seconds` takes."""
     started = time.process_time()
     world = world_of(code, seconds)
     world.run_for(SETTLE_NS)
     gc.collect()
     gc.freeze()
-    settled, before = time.process_time(), world.events
+    settled = time.process_time()
+    before = world.events
     world.run_for(seconds * SECOND)
-    took, events = time.process_time() - settled, world.events - before
+    took = time.process_time() - settled
+    events = world.events - before
     return {
         "nodes": len(world.hosts),
         "settled_s": settled - started,
@@ -89,9 +98,9 @@ def measure(code: str, seconds: int) -> dict[str, float | str]:
 
 
 def show(console: Console, sizes: dict[str, int]) -> None:
-    """Measure a world of each code for its seconds, each in a process of its own."""
+    """Measure each constellation of `sizes` in its own process, and print the results."""
     table = Table(box=None)
-    for title in ("whole nodes", "events/s", "node-hours/min", "peak", "built in", "packets"):
+    for title in ("nodes", "events/s", "node-hours/min", "peak memory", "set-up", "delivered"):
         table.add_column(title, justify="right", no_wrap=True)
     for code, seconds in sizes.items():
         result = in_a_process("whole", code, seconds)

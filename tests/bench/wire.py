@@ -1,4 +1,4 @@
-"""Packets, their authentication codes and signatures, beside JSON and plain Ed25519."""
+"""Measures packet encoding and authentication against JSON and plain Ed25519 signatures."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ from protocols.types import SECOND, NodeId, PacketId
 from tests.bench.measure import Row, per_call
 
 AT = parse_time("2026-01-01T12:00:00Z")
+"""Timestamp of the sample packets and statements."""
 
 
 def rows() -> list[Row]:
@@ -33,11 +34,13 @@ def packets() -> list[Row]:
         "hops": [[hop.node, hop.arrived_at] for hop in hops],
         "times": [packet.sent_at, packet.expires_at, packet.hop_limit],
     }
-    data, text = protocols.LINK.encode(packet), json.dumps(as_json)
-    encode, decode = protocols.LINK.encode, protocols.LINK.decode
+    data = protocols.LINK.encode(packet)
+    text = json.dumps(as_json)
+    encode = protocols.LINK.encode
+    decode = protocols.LINK.decode
     return [
         Row(
-            "packet of 1 kB, encode",
+            "encode a packet of 1 kB",
             per_call(lambda: encode(packet)),
             "json, base64",
             per_call(
@@ -45,7 +48,7 @@ def packets() -> list[Row]:
             ),
         ),
         Row(
-            "packet of 1 kB, decode and check",
+            "decode and validate a packet of 1 kB",
             per_call(lambda: decode(data)),
             "json, base64, no checks",
             per_call(lambda: base64.b64decode(json.loads(text)["payload"])),
@@ -54,12 +57,13 @@ def packets() -> list[Row]:
 
 
 def codes() -> list[Row]:
-    """Authentication of packets: a pairwise MAC beside a signature."""
+    """Time the pairwise MAC of a packet against signing and verifying its payload."""
     sender, receiver = (Identity.from_seed(bytes([number]) * 32) for number in (1, 2))
     ends = PairwiseMac(sender).authenticate, PairwiseMac(receiver).authenticate
     results = []
     for size in (256, CHUNK_BYTES_MAX):
-        name, payload = PacketId("p" * 30), bytes(size)
+        name = PacketId("p" * 30)
+        payload = bytes(size)
         packet = Packet(name, sender.node_id, receiver.node_id, "app", payload, AT, AT, 64)
 
         def proved(packet: Packet = packet) -> bool:
@@ -70,18 +74,20 @@ def codes() -> list[Row]:
 
         assert proved()
         times = per_call(proved), per_call(signed, calls=50)
-        results.append(Row(f"packet of {size:,} B, proved", times[0], "signed, verified", times[1]))
+        label = f"add and verify the MAC of {size:,} B"
+        results.append(Row(label, times[0], "Ed25519 sign and verify", times[1]))
     return results
 
 
 def signatures() -> list[Row]:
     me = Identity.from_seed(bytes(range(32)))
     record = sign(Statement(me.node_id, 1, AT, SECOND, Presence("a", "", ())), me.sign)
-    message, verifier = DOMAIN + record.statement, SignatureCache()
+    message = DOMAIN + record.statement
+    verifier = SignatureCache()
     verifier.verify(me.node_id, message, record.signature)
     return [
         Row(
-            "signature met before",
+            "verify a cached signature",
             per_call(lambda: verifier.verify(me.node_id, message, record.signature)),
             "Ed25519 verify",
             per_call(lambda: verify(me.node_id, message, record.signature), calls=50),
