@@ -1,4 +1,4 @@
-# From the root of a checkout: docker build -f docs/container/Dockerfile -t meshd .
+# Build from the root of a checkout: docker build -f docs/container/Dockerfile -t meshd .
 FROM python:3.13-slim
 
 ENV PATH=/opt/meshd/bin:/usr/local/bin:/usr/bin:/bin
@@ -13,12 +13,12 @@ COPY sim /src/sim
 RUN pip install --quiet --no-cache-dir --no-deps /src
 RUN python -m meshd.adapters.compiler
 
-# New volumes take over the owner of these folders. /srv/mesh is for files that nodes share.
+# A new volume inherits the owner of its mount point. /srv/mesh is for files that nodes share.
 RUN echo 'meshd:x:10001:10001::/var/lib/meshd:/usr/sbin/nologin' >>/etc/passwd \
  && install -d -m 755 /var/lib /srv \
  && install -d -m 700 -o 10001 -g 10001 /var/lib/meshd /srv/mesh
 USER 10001:10001
-# On another processor the kernels are compiled again, once, into the volume.
+# On a different processor, the routing kernels are recompiled once and cached in the volume.
 ENV MESHD_HOME=/var/lib/meshd MESHD_LISTEN=/ip4/0.0.0.0/tcp/4001 NUMBA_CACHE_DIR=/var/lib/meshd/kernels
 VOLUME /var/lib/meshd
 EXPOSE 4001

@@ -1,5 +1,5 @@
-# Three nodes of an open mesh, on a network of their own. b and c join by a, which leaves its id
-# in a shared volume.
+# An open mesh of three nodes on a private network. Node a writes its id to a shared volume, and
+# b and c use a as their bootstrap address.
 name: meshd
 
 x-node: &node
