@@ -19,6 +19,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from meshd.adapters.terminal import NO_PROGRESS_VARIABLE
 from tests import patience
 from tests.docs.blocks import BLOCKS, ROOT, Block, Step, blocks_in
 
@@ -91,13 +92,17 @@ def fault_of(step: Step, code: int, printed: str) -> str | None:
 
 
 def run_shell(script: str, folder: Path) -> None:
-    """As in a checkout, with the commands on the PATH and nothing else set."""
+    """As in a checkout, with the commands on the PATH and none of the tests' variables."""
     home, checkout = folder / "home", folder / "checkout"
     home.mkdir()
     checkout.mkdir()
     for name in ("meshd", "sim"):
         (checkout / name).symlink_to(ROOT / name)
-    environment = {"HOME": str(home), "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    environment = {
+        "HOME": str(home),
+        "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
+        NO_PROGRESS_VARIABLE: "1",  # on a busy machine, lines of progress would change the output
+    }
     shell = subprocess.Popen(
         ["bash", "-c", script], cwd=checkout, env=environment, stdin=subprocess.DEVNULL
     )

@@ -10,10 +10,8 @@ from pathlib import Path
 
 import pytest
 import source_rules as rules
+from source_files import PACKAGES, ROOT, SOURCES, tree_of
 
-ROOT = Path(__file__).parents[2]
-PACKAGES = ("meshd", "protocols", "sim")
-SOURCES = sorted(p for package in PACKAGES for p in (ROOT / package).rglob("*.py"))
 PURE = tuple(
     module.replace(".", "/")
     for contract in tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["importlinter"][
@@ -46,7 +44,7 @@ def test_the_simulator_reads_public_views_of_nodes() -> None:
     offences = {
         str(path.relative_to(ROOT)): found
         for path in sorted((ROOT / "sim").rglob("*.py"))
-        if (found := list(rules.private_members(ast.parse(path.read_text(encoding="utf-8")))))
+        if (found := list(rules.private_members(tree_of(path))))
     }
     assert offences == {}
 

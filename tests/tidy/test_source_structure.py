@@ -5,20 +5,17 @@ from __future__ import annotations
 import ast
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 
 import networkx as nx
 import pytest
-
-ROOT = Path(__file__).parents[2]
-PACKAGES = ("meshd", "protocols", "sim")
+from source_files import PACKAGES, ROOT, tree_of
 
 
 def modules(package: str) -> dict[str, ast.Module]:
     """Every module of a package by its dotted name; experiments are scripts, not modules."""
     return {
-        ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): ast.parse(
-            path.read_text(encoding="utf-8")
+        ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): tree_of(
+            path
         )
         for path in sorted((ROOT / package).rglob("*.py"))
         if "experiments" not in path.parts
