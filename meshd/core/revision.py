@@ -1,13 +1,19 @@
-"""The revision of a node's decisions. A recording names its own, and replays by it.
+"""The revision number of a node's behaviour.
 
-0. Release 0.1.0.
-1. Exactly one end of a new link compares digests; own statements outlive a jump of the clock; a
-   second daemon with this key is reported; a new route wakes letters.
-2. A presence names features; unknown messages end no link; letters have limits by port and node;
-   answers, receipts and handshakes have as long as the plan needs; blobs take several paths, with
-   windows that follow delay; voters are asked again; a pipeline that has begun goes first;
-   bundles and bursts; guardians from the first state; routes follow the delay of standing links;
-   a packet that circles waits for the news.
+A recording stores the revision of the node that made it, and is replayed by a node that behaves as
+that revision did. Raise `REVISION` whenever the same events would lead to different effects.
+
+- Revision 0 is release 0.1.0.
+- In revision 1, exactly one end of a new link starts the exchange of gossip digests. A node's own
+  statements survive a jump of the clock. A second daemon with the same key is reported. A new route
+  triggers the retransmission of waiting letters.
+- Revision 2 is release 0.2.0. A presence lists the node's features, and an unknown message does not
+  close a link. Letters have quotas for each port and node. Timeouts of replies, receipts and
+  handshakes follow the contact plan. Blobs use several paths, with delay-based windows. Nodes that
+  have voted on a result may be asked again. A pipeline that has started has priority. Tiny shards
+  and packets are batched. A job has guardians from its first state. Routes follow the measured
+  delay of standing links, and a packet that loops waits for gossip.
 """
 
 REVISION = 2
+"""The revision that this code implements, and writes into new recordings."""

@@ -274,10 +274,7 @@ def _update(at: Instant, sets: Iterable[_ElementSet]) -> ElementUpdate:
 
 
 def epoch_error(e: Elements, at: Instant) -> str:
-    """Return an error text if the epoch of `e` is over a day after `at`, and otherwise "".
-
-    The text is quoted in protocol errors, which enter traces, so it must not change.
-    """
+    """Return an error text if the epoch of `e` is over a day after `at`, and otherwise ""."""
     if e.epoch <= at + EPOCH_AHEAD_MAX_NS:
         return ""
     return f"its epoch, {format_time(e.epoch)}, is more than a day after {format_time(at)}"

@@ -126,9 +126,6 @@ def semi_major_axis_km(mean_motion_rev_day: float) -> float:
 def check_elements(elements: Elements) -> Elements:
     """Check that `elements` describe a possible Earth orbit, and return them unchanged.
 
-    Gossiped elements are checked here too. The messages can therefore enter a node's trace, and
-    must not change.
-
     Raises:
         InputError: "bad-number" if a value is not finite, "bad-elements" if it is out of range, or
             "underground" if the perigee is below the Earth's surface.
@@ -140,18 +137,17 @@ def check_elements(elements: Elements) -> Elements:
     if not 0.0 <= e.inclination_deg <= 180.0:
         raise InputError("bad-elements", f"inclination {e.inclination_deg} is not in [0, 180]")
     if not _MEAN_MOTION_MIN < e.mean_motion_rev_day < _MEAN_MOTION_MAX:
-        raise InputError(
-            "bad-elements", f"mean motion {e.mean_motion_rev_day} rev/day is no Earth orbit"
-        )
+        message = f"mean motion {e.mean_motion_rev_day} rev/day is out of range for an Earth orbit"
+        raise InputError("bad-elements", message)
     for name, angle in (
         ("right ascension of the node", e.raan_deg),
         ("argument of perigee", e.argp_deg),
         ("mean anomaly", e.mean_anomaly_deg),
     ):
         if not -360.0 <= angle <= 360.0:
-            raise InputError("bad-elements", f"{name} {angle} is not within a turn")
+            raise InputError("bad-elements", f"{name} {angle} is not between -360 and 360 degrees")
     if abs(e.bstar) > _BSTAR_MAX:
-        raise InputError("bad-elements", f"B* {e.bstar} is not that of a satellite")
+        raise InputError("bad-elements", f"drag term B* {e.bstar} is implausibly large")
     if e.norad_id < 0:
         raise InputError("bad-elements", f"catalogue number {e.norad_id} is negative")
     perigee_km = semi_major_axis_km(e.mean_motion_rev_day) * (1 - e.eccentricity) - _EARTH_RADIUS_KM

@@ -176,7 +176,7 @@ class Trust:
             self._check_orbit(author, body, now)
         elif isinstance(body, Revocations):
             if not self.policy.trusts(author):
-                raise ProtocolError("not-trusted", f"{author} is no operator trusted here")
+                raise ProtocolError("not-trusted", f"{author} is not a trusted operator")
         elif self.policy.open or (
             isinstance(statement, CarriedStatement) and self.policy.trusts(author)
         ):
@@ -190,7 +190,7 @@ class Trust:
         elif author not in self._certificates:
             raise ProtocolError(UNKNOWN, f"{author} has not shown its certificate")
         elif code := invalid_reason(self._certificates[author], now, self._revoked):
-            raise ProtocolError(code, f"the certificate of {author} does not hold")
+            raise ProtocolError(code, f"the certificate of {author} is not valid")
 
     def _check_orbit(self, author: NodeId, orbit: Orbit, now: Instant) -> None:
         """Check that orbital elements are plausible and that `author` is entitled to publish them.
@@ -202,7 +202,8 @@ class Trust:
         """
         check_elements(elements_of(orbit))
         if orbit.at % TICK_NS or orbit.at > now + AHEAD_MAX_NS:
-            raise ProtocolError("bad-time", "elements count from a whole ten minutes, a week ahead")
+            message = "elements must take effect at a multiple of ten minutes, within a week"
+            raise ProtocolError("bad-time", message)
         if fault := epoch_error(elements_of(orbit), orbit.at):
             raise ProtocolError("epoch-ahead", f"{orbit.name}: {fault}")
         if self.policy.open:
@@ -213,4 +214,5 @@ class Trust:
             entitled = certificate.site == orbit.name or ELEMENTS in certificate.roles
             operator = NodeId(certificate.operator) if entitled else None
         if operator is None or operator != self.policy.owner_of(orbit.name):
-            raise ProtocolError("not-entitled", f"{author} may not give elements of {orbit.name}")
+            message = f"{author} is not authorised to publish elements for {orbit.name}"
+            raise ProtocolError("not-entitled", message)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import ast
 from collections import Counter
 from collections.abc import Iterator, Mapping
+from pathlib import Path
 
 import networkx as nx
 import pytest
@@ -13,13 +14,12 @@ from source_files import PACKAGES, ROOT, tree_of
 
 def modules(package: str) -> dict[str, ast.Module]:
     """Every module of a package by its dotted name; experiments are scripts, not modules."""
-    return {
-        ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__"): tree_of(
-            path
-        )
-        for path in sorted((ROOT / package).rglob("*.py"))
-        if "experiments" not in path.parts
-    }
+    paths = (p for p in sorted((ROOT / package).rglob("*.py")) if "experiments" not in p.parts)
+    return {dotted_name(path): tree_of(path) for path in paths}
+
+
+def dotted_name(path: Path) -> str:
+    return ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
 
 
 def public_classes(tree: ast.Module) -> Iterator[str]:

@@ -11,7 +11,7 @@ from source_files import ROOT, SOURCES, name_of, text_of, tree_of
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 
 RELEASED = (
-    *('"keeper"', "'keeper'", "`keeper`", "keeper: str", "keeper=", "not-keeper"),
+    *('"keeper"', "'keeper'", "`keeper`", "keeper: str", "keeper=", ".keeper", "not-keeper"),
     *('"heirs"', "`heirs`", "vector: heirs", '"Barred"'),
 )
 """A JSON key, an error code, a wire tag and a tag of recordings, which releases have offered."""
