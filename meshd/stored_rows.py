@@ -134,5 +134,5 @@ def _faults_in(record: dict[str, bytes]) -> dict[str, str]:
     try:
         head = hard_states.decode(record.pop(HEAD_KEY, b""))
     except UNREADABLE as error:
-        return {JOB_KEY: f"the head of its record: {error}"}
+        return {JOB_KEY: f"the job's Raft state cannot be decoded: {error}"}
     return RecordCheck().faults({}, record) if record or head.held.version else {}

@@ -101,9 +101,12 @@ class Codec(Generic[T]):
             return BrokenProtocol("bad-message", "a frame is not msgpack")
         tag = raw[0] if isinstance(raw, list) and raw else None
         if not isinstance(tag, str):
-            return BrokenProtocol("bad-message", "a frame is no array that begins with a tag")
+            message = "the message is not an array that starts with a tag"
+            return BrokenProtocol("bad-message", message)
         if tag not in self._tags:
-            return ProtocolError("unknown-message", f"no message is called {tag[:32]!r} here")
+            return ProtocolError(
+                "unknown-message", f"no message type has the tag {tag[:32]!r} here"
+            )
         return ProtocolError("bad-message", f"a message is malformed: {error}")
 
 

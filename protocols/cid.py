@@ -61,6 +61,7 @@ def check(text: str, blame: type[MeshError] = ProtocolError) -> Cid:
     """
     if _SHAPE.fullmatch(text) is None:
         shown = text if len(text) <= 80 else text[:80] + "..."
-        message = f"not a blob's name: {shown!r}; expected bafkrei and 52 more of a-z, 2-7"
+        expected = "bafkrei followed by 52 characters from a-z and 2-7"
+        message = f"not a valid CID: {shown!r}; expected {expected}"
         raise blame("bad-cid", message)
     return Cid(text)

@@ -299,4 +299,5 @@ def verify(record: Record, statement: Statement, verifier: Verifier) -> None:
         BrokenProtocol: "bad-signature" if the signature is not valid.
     """
     if not verifier(statement.author, DOMAIN + record.statement, record.signature):
-        raise BrokenProtocol("bad-signature", f"a record of {statement.author} is not signed by it")
+        message = f"a record of {statement.author} has an invalid signature"
+        raise BrokenProtocol("bad-signature", message)

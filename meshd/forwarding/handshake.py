@@ -33,11 +33,11 @@ def check_hello(hello: Hello, node: NodeId) -> None:
     if hello.version != VERSION:
         raise ProtocolError(
             "version-mismatch",
-            f"it speaks version {hello.version} of the link protocol, this daemon {VERSION}: "
-            "run the same meshd at both ends",
+            f"the peer uses version {hello.version} of the link protocol, but this daemon uses "
+            f"{VERSION}: run the same meshd at both ends",
         )
     if hello.node != node:
-        raise ProtocolError("id-mismatch", f"its hello says {hello.node}")
+        raise ProtocolError("id-mismatch", f"the peer's hello names node {hello.node}")
 
 
 def check_functions(hello: Hello, policy_code: str) -> None:
@@ -58,8 +58,8 @@ def check_functions(hello: Hello, policy_code: str) -> None:
             here, there = (each.get(key, "the built-in one") for each in (ours, theirs))
             raise ProtocolError(
                 FUNCTION_MISMATCH,
-                f"{hello.name} has another {what} ({there:.16}) than its neighbour ({here}): "
-                "give all nodes the same file and function",
+                f"{hello.name} uses a different {what} ({there:.16}) than its neighbour "
+                f"({here}): give all nodes the same file and function",
             )
 
 

@@ -532,7 +532,7 @@ class Neighbours:
         for neighbour in self.view():
             if neighbour.node == node and (planned or neighbour.standing):
                 if planned:  # planned links are closed only when the certificate is invalid
-                    why = ProtocolError(code, f"{node} is no neighbour here any more")
+                    why = ProtocolError(code, f"{node} no longer has a valid certificate")
                     effects += bye_effects(neighbour.link, neighbour.features, why)
                 effects += self._close(neighbour.link, code, now)
         return effects

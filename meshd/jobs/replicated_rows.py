@@ -142,7 +142,7 @@ class RecordCheck:
     def _read_row(self, key: str, value: bytes) -> None:
         if result := _RESULT.fullmatch(key):
             if int(result[1]) >= self._runs or read_shard_row(value).phase is not Phase.DELIVERED:
-                raise ValueError("it is no delivered shard of this job")
+                raise ValueError("the row is not a delivered shard of this job")
         elif _SINK.fullmatch(key):
             msgspec.convert(value.decode(), Node_)
         elif key == END_KEY:
@@ -150,7 +150,7 @@ class RecordCheck:
                 raise ValueError("a job cannot end as running")
         elif key.startswith(JOB_KEY):
             if key not in (f"{JOB_KEY}{number}" for number in range(len(self._pieces))):
-                raise ValueError("it is no piece of the job")
+                raise ValueError("the row is not a piece of the job")
         elif key == HEAD_KEY or key.startswith(SINK_KEY) or SHARD_KEY in key:
             raise ValueError("its key is malformed")
 

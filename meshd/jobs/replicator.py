@@ -315,7 +315,8 @@ class JobReplicator:
             return [refusal(source, error)]
         name = message.job
         if "/" in name:  # A slash separates the job id from the row key in storage keys.
-            return [refusal(source, ProtocolError("bad-message", f"{name!r} is no job id"))]
+            bad_id = ProtocolError("bad-message", f"{name!r} is not a valid job id")
+            return [refusal(source, bad_id)]
         if isinstance(message, CheckpointAvailable):
             replica = self.live.get(name)
             return replica.on_checkpoint(source, message) if replica else []

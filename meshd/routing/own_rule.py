@@ -130,7 +130,7 @@ class RoutingView:
     @property
     def _trajectory(self) -> Any:
         if self._plan.trajectory is None:
-            raise ValueError("this plan has contacts alone, and no positions")
+            raise ValueError("this plan has only contacts, no positions")
         return self._plan.trajectory
 
     def _is_up(self, a: int, b: int) -> bool:
@@ -246,12 +246,12 @@ class OwnRule:
             return ()
         if not all(is_site(site, plan.n_sites) for site in sites):
             due = f"a site from 0 to {plan.n_sites - 1}, a list of sites, or None"
-            raise self.function.error(f"returned {answer!r:.60} ({when()}); due is {due}")
+            raise self.function.error(f"returned {answer!r:.60} ({when()}); expected {due}")
         path = tuple(map(int, sites if sites[0] == here and sites[1:] else [here, *sites]))
         for a, b in pairwise(path):
             if not plan.contacts_between(a, b):
-                step = f"from {plan.names[a]} to {plan.names[b]}"
-                raise self.function.error(f"leads {step}, which have no link ({when()})")
+                step = f"returned a hop from {plan.names[a]} to {plan.names[b]}"
+                raise self.function.error(f"{step}, which have no link ({when()})")
         return path[: HOP_LIMIT_MAX + 1]
 
 

@@ -47,7 +47,7 @@ def verify_certificate(
             "not-trusted" if the policy does not trust its operator.
     """
     if sealed is None:
-        message = f"{node} shows no certificate, and this daemon trusts operators"
+        message = f"{node} shows no certificate, but this daemon requires one"
         raise ProtocolError("no-certificate", message)
     certificate = decode_certificate(sealed)
     if certificate.node != node:

@@ -165,7 +165,7 @@ class Trust:
         certificate = verify_certificate(sealed, node, self.policy, self._verifier)
         code = invalid_reason(certificate, now, self._revoked)
         if code:
-            message = f"certificate {certificate.serial} of {node} does not hold: {code}"
+            message = f"certificate {certificate.serial} of {node} is not valid: {code}"
             raise ProtocolError(code, message)
         return certificate
 

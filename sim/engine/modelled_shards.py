@@ -155,7 +155,9 @@ class ModelledExecutor:
 
     def _result(self, shard: RunShard, took_ns: Duration, code: str) -> ShardFinished:
         if code != "ok":
-            return ShardFinished(shard.run, code, "it came to nothing", wall_ns=took_ns)
+            return ShardFinished(
+                shard.run, code, "the shard exceeded its time limit", wall_ns=took_ns
+            )
         output = self.output_of(shard, took_ns)
         try:
             cid = self.store(output)
@@ -187,7 +189,7 @@ class HostExecutor(ModelledExecutor):
 
     def store(self, data: bytes) -> Cid:
         if self.host.blobs.full:
-            raise InputError("store-full", "it came to nothing")
+            raise InputError("store-full", "the blob store is full")
         return self.host.blobs.put(data)
 
     def output_of(self, shard: RunShard, took_ns: Duration) -> bytes:

@@ -12,11 +12,13 @@ from pathlib import Path
 import trio
 
 from meshd.cli import app as meshd
+from meshd.distribution import installed_version
 from meshd.examples import DIGITS
 from sim.cli import app as meshsim
 from sim.drivers.clocks import SimClock
 from sim.scenario.files import EXPERIMENTS
 from tests.docs.blocks import BLOCKS
+from tests.released.refusals import record_refusals
 from tests.released.surface import surface
 from tests.sim.test_replay import record_mesh
 
@@ -47,6 +49,7 @@ def write(folder: Path) -> None:
         clock = SimClock(5)
         trio.run(record_mesh, clock, Path(recordings), clock=clock)
         (Path(recordings) / "London.rec").rename(folder / "London.rec")
+    (folder / "refusals.rec").write_bytes(record_refusals(installed_version()))
     write_home(folder / "home")
     write_own_algorithms(folder / "own-algorithms")
     (folder / "experiments").mkdir()

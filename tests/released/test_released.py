@@ -19,11 +19,14 @@ from meshd.distribution import installed_version
 from meshd.examples import DIGITS
 from meshd.recording import events_of, read
 from protocols.cid import cid_of
+from sim import released_wording
 from sim.cli import app as meshsim
+from sim.engine.identity import modelled_verifier
 from sim.replay import replay_recording
 from sim.report.run_folder import read_run
 from tests.cli.conftest import meshd as command
 from tests.cli.conftest import up
+from tests.released import refusals
 from tests.released.__main__ import OWN_TOPOLOGY
 from tests.released.surface import surface
 
@@ -77,6 +80,14 @@ def test_a_recording_replays_the_same(release: Path) -> None:
     verdict = replay_recording((release / "London.rec").read_bytes(), verify)
     assert verdict.difference is None
     assert verdict.events > 200
+
+
+def test_refusals_replay_although_their_messages_were_reworded(monkeypatch) -> None:
+    recording = (Path(__file__).parent / "0.2.0/refusals.rec").read_bytes()
+    verdict = replay_recording(recording, modelled_verifier())
+    assert (verdict.difference, verdict.events) == (None, len(list(refusals.events())))
+    monkeypatch.setattr(released_wording, "EARLIER_PHRASES", {})
+    assert replay_recording(recording, modelled_verifier()).difference is not None
 
 
 def test_a_run_is_read_and_drawn_again(release: Path, tmp_path: Path) -> None:

@@ -154,7 +154,7 @@ def test_neighbours_compare_text_and_name_but_not_place_or_line_ends(tmp_path: P
 
     handshake("b.py:greedy")
     for theirs in ("c.py:greedy", "a.py:avoid_poles", ""):
-        with pytest.raises(ProtocolError, match="bob has another routing rule"):
+        with pytest.raises(ProtocolError, match="bob uses a different routing rule"):
             handshake(theirs)
 
 
