@@ -1,13 +1,14 @@
-"""Question: how long until a moving shell of 1,000 nodes knows that a satellite has fallen silent?
+"""Question: how long does a moving shell of 1,000 nodes take to learn that a satellite has failed?
 
-Method: 1,008 satellites in 42 planes and 16 cities, each with a daemon; 1% of frames are lost. From
-30 s on, every 15 s, one satellite stops, as by SIGSTOP, and no one is told: links stay up, frames
-are taken by nobody. The time until each of the others holds it for gone, less the light time of the
-way there. Nobody else must be held for gone meanwhile.
+Method: 1,008 satellites in 42 planes and 16 cities each run a daemon, and 1% of frames are lost.
+Starting at 30 s, one satellite is paused every 15 s, as if by SIGSTOP. No node is notified: its
+links stay up, but it handles no frames. The experiment measures the time until each other node
+declares it dead, minus the light time of the path between the two. It also counts live nodes that
+are declared dead.
 
-Expectation: a neighbour asks a silent link after 1 s and gives it up after 2; those of all four
-neighbours must agree; the news then waits 20 ms a hop, and crosses at most 33 of them. 99.9% of the
-living know within 3 s of light time, and nobody is wrong.
+Expectation: a neighbour probes a silent link after 1 s and gives up on it after 2 s, and all four
+neighbours must agree. Gossip then takes 20 ms per hop over at most 33 hops. So 99.9% of the live
+nodes know within 3 s plus the light time, and no live node is declared dead.
 """
 
 from __future__ import annotations
@@ -34,8 +35,13 @@ CITIES = [
     "Buenos Aires",
     "Seoul",
 ]
+"""The cities that have a ground station."""
+
 FAILURES = 3
+"""Number of satellites that are paused, one after another."""
+
 STEP_NS = 10 * MILLISECOND
+"""Interval at which the nodes are polled, which is the resolution of the detection times."""
 
 SCENARIO = {
     "constellation": "D:550:53:1008/42/17",
@@ -50,6 +56,7 @@ SCENARIO = {
         "alive": 1024,
     },
 }
+"""The scenario that the experiment runs in, with the bounds expected of its metrics."""
 
 
 def experiment(world: World) -> dict[str, float]:
@@ -62,10 +69,10 @@ def experiment(world: World) -> dict[str, float]:
         known = _known_after(world, name)
         late += known
         unknown += len(world.hosts) - 1 - len(known)
-        wrong += _held_for_gone(world) - len(known)
+        wrong += _count_declared_dead(world) - len(known)
         world.injector.table[Resume](Resume(nodes=name))
         world.run_for(10 * SECOND)
-        wrong += _held_for_gone(world)
+        wrong += _count_declared_dead(world)
     late.sort()
     rank = len(late) + unknown - 1 - (len(late) + unknown) // 1_000
     return {
@@ -78,7 +85,10 @@ def experiment(world: World) -> dict[str, float]:
 
 
 def _known_after(world: World, name: str) -> list[Duration]:
-    """Within 5 s of a stop: when each other node knew, less the light time from there."""
+    """Pause satellite `name`, and return how long each other node takes to declare it dead.
+
+    Each time excludes the light time from the satellite. Nodes that take over 5 s are omitted.
+    """
     node = world.host(name).id
     began = world.now
     light = world.node(name).router.peek_delays_from(node, began)
@@ -94,7 +104,7 @@ def _known_after(world: World, name: str) -> list[Duration]:
     return known
 
 
-def _held_for_gone(world: World) -> int:
-    """How many times a node is held for gone now, by whomever."""
+def _count_declared_dead(world: World) -> int:
+    """Return the number of (node, peer) pairs in which the node now considers the peer dead."""
     members = [host.node.membership for host in world.hosts.values() if host.node]
     return sum(len(member.gone) for member in members)

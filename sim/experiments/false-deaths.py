@@ -1,12 +1,13 @@
-"""Question: is anybody held for dead in 1,000 node-hours of a moving mesh that loses 1% of frames?
+"""Question: is any live node declared dead in 1,000 node-hours of a moving mesh that loses 1% of
+its frames?
 
-Method: 66 satellites and 34 cities fly for ten hours, and nothing fails. Lasers between planes go
-dark near the poles, and cities wait for their next satellite. Every asking of a silent link, and
-every answer, is a frame that may be lost. Each time that a node comes to hold another for gone
-counts.
+Method: 66 satellites and 34 cities run for ten hours without any failure. Laser links between
+planes switch off near the poles, and cities have gaps between satellites. Every probe of a silent
+link and every reply is a frame that may be lost. The experiment counts each time that a node
+declares another dead.
 
-Expectation: never. All five askings of one silence are lost once in 3e8 silences, and a gap that
-the plan knows is no silence.
+Expectation: no node is declared dead. All five probes of a silent link fail only once in 3e8 silent
+periods, and a gap that is in the contact plan does not count as silence.
 """
 
 from __future__ import annotations
@@ -50,7 +51,10 @@ CITIES = [
     "Santiago",
     "Chicago",
 ]
+"""The cities that have a ground station."""
+
 HOURS = 10
+"""Simulated duration of the run, in hours."""
 
 SCENARIO = {
     "constellation": "iridium",
@@ -61,6 +65,7 @@ SCENARIO = {
     "node": {"roster": "all", "beats": "frames"},
     "expect": {"node_hours_min": 1000, "false_deaths": 0, "gaps_min": 1000, "alive": 100},
 }
+"""The scenario that the experiment runs in, with the bounds expected of its metrics."""
 
 
 def experiment(world: World) -> dict[str, float]:

@@ -1,13 +1,15 @@
-"""Question: what do batteries save when work looks for satellites in the sunlight?
+"""Question: how much battery energy is saved by placing work on satellites that are in sunlight?
 
-Method: 40 satellites in 5 planes and three cities, at an equinox, so that a third of them is in the
-Earth's shadow. Each has the power and the radiator of the orbital data centres that were filed for
-(`odc`: 100 kW of computing, and a battery for two minutes of it). Every 30 s, for 3 minutes, a city
-submits 12 shards of 20 s. Then the same again in a twin of this mesh that is blind to the Sun: the
-nodes keep to their floors there too, but nobody minds where it is dark.
+Method: 40 satellites in 5 planes and three cities run at an equinox, when a third of the satellites
+are in the Earth's shadow. Each has the power system and radiator described in the filings for
+orbital data centres (`odc`: 100 kW of computing, and a battery that can supply it for two minutes).
+Every 30 s for 3 minutes, a city submits 12 shards of 20 s. The run is then repeated in an identical
+mesh whose placement ignores sunlight, although its nodes still keep their batteries above the
+minimum charge (the floor).
 
-Expectation: both meshes complete all jobs in the same time, within a second at the median. Looking
-for the Sun takes less than a quarter as much from batteries, and no battery falls below its floor.
+Expectation: both meshes complete all jobs, and their median job times differ by at most a second.
+Sunlight-aware placement uses less than a quarter as much battery energy, and no battery falls below
+its floor.
 """
 
 from __future__ import annotations
@@ -24,8 +26,13 @@ from sim.scenario.workload import job_files, modelled_job
 from sim.world import World
 
 CITIES = ["London", "Tokyo", "New York"]
+"""The cities that submit jobs, in turn."""
+
 JOBS = 6
+"""Number of jobs submitted to each of the two meshes."""
+
 EVERY_S = 30
+"""Seconds between job submissions."""
 
 SCENARIO = {
     "constellation": "D:1400:53:40/5/1",
@@ -41,6 +48,7 @@ SCENARIO = {
         "charge_above_floor_least_min": 0.0,
     },
 }
+"""The scenario that the experiment runs in, with the bounds expected of its metrics."""
 
 
 def experiment(world: World) -> dict[str, float]:
@@ -63,7 +71,13 @@ def experiment(world: World) -> dict[str, float]:
 
 
 def _work(world: World) -> dict[str, float]:
-    """Submit the jobs, wait for them, and count what they took."""
+    """Run the jobs in one mesh, and return its measurements.
+
+    Returns:
+        The number of jobs that ended ("done"), their median duration ("median_s"), the battery
+            energy that they used ("battery_wh"), and the lowest margin above a battery's floor
+            ("least").
+    """
     names = []
     least = 1.0
     for number in range(JOBS + 3):
@@ -89,7 +103,7 @@ def _work(world: World) -> dict[str, float]:
 
 
 def _above_floor(world: World) -> float:
-    """Of the node with the least: its charge above the floor, as a share of its battery."""
+    """Return the lowest charge above the floor on any node, as a fraction of its battery."""
     found = []
     for name in world.hosts:
         supply = world.node(name).scheduler.runner.supply

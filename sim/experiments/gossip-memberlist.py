@@ -1,13 +1,14 @@
-"""Question: how long until 1,000 nodes know that one has fallen silent, where memberlist's
-suspicion takes at least 12 s at that size, and Serf needs 2.2 s to tell 99.99% of them?
+"""Question: how long do 1,000 nodes take to learn that one has failed? At that size memberlist's
+suspicion timeout is at least 12 s, and Serf needs 2.2 s to inform 99.99% of the nodes.
 
-Method: 1,000 nodes on a torus of 40 x 25, 1 ms between neighbours. At 40 s nothing reaches one
-of them any more, or leaves it, and no one is told. The time until its neighbours notice, and
-from then until no other node has a route to it. Nothing else happens: false deaths are nodes
-that anyone has no route to although they live.
+Method: 1,000 nodes form a 40 x 25 torus with 1 ms of delay between neighbours. At 40 s one node is
+cut off in both directions, and no node is notified. The experiment measures the time until its
+neighbours detect the failure, and the time from then until no other node has a route to it. Nothing
+else fails, so a missing route to any other node counts as a false death.
 
-Expectation: silence on a link is noticed within 2 s, since a quiet link is asked each second;
-the news that a way is gone waits 20 ms a hop, and crosses 32 of them: within 3.2 s. No false death.
+Expectation: a silent link is detected within 2 s, because an idle link is probed every second.
+Gossip about the lost links takes 20 ms per hop over 32 hops, and reaches all nodes within 3.2 s.
+There are no false deaths.
 """
 
 from __future__ import annotations
@@ -19,14 +20,23 @@ from protocols.types import MILLISECOND, SECOND, NodeId
 from sim.world import World
 
 COLUMNS = 40
+"""Number of columns of the torus."""
+
 ROWS = 25
+"""Number of rows of the torus."""
+
 NAMES = [f"n{row}-{column}" for row in range(ROWS) for column in range(COLUMNS)]
+"""The names of all nodes, each made of its row and column."""
+
 SILENT = "n12-20"
+"""The node that is cut off."""
+
 NEIGHBOURS = ("n11-20", "n13-20", "n12-19", "n12-21")
+"""The four neighbours of the node that is cut off."""
 
 
 def _torus() -> list[dict[str, Any]]:
-    """Every node keeps the cables to its right and below."""
+    """Return the cables of the torus, which link each node to the next in its row and column."""
     cables = []
     for row in range(ROWS):
         for column in range(COLUMNS):
@@ -44,6 +54,7 @@ SCENARIO = {
     "sample_every": "10s",
     "expect": {"noticed_s_max": 2.5, "told_s_max": 3.2, "false_deaths": 0},
 }
+"""The scenario that the experiment runs in, with the bounds expected of its metrics."""
 
 
 def experiment(world: World) -> dict[str, float]:
@@ -84,7 +95,7 @@ def _reaches(world: World, at: str, node: NodeId) -> bool:
 
 
 def _unreachable(world: World, at: str) -> int:
-    """How many living nodes this one has no route to."""
+    """Return the number of live nodes to which node `at` has no route."""
     router = world.node(at).router
     reached = router.delays_from(world.host(at).id, world.now)
     return sum(world.host(name).id not in reached for name in NAMES if name != SILENT)

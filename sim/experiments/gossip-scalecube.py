@@ -1,16 +1,18 @@
-"""Question: how long does a change take to reach 200 nodes, and what does that cost, where
-ScaleCube's SWIM takes 3,617 ms and 582 B/s a node?
+"""Question: how long does a change take to reach 200 nodes, and how much traffic does it cause?
+ScaleCube's SWIM takes 3,617 ms and 582 B/s per node.
 
-Method: ScaleCube's set-up as far as a mesh of lasers has one: 200 nodes, 2 ms between
-neighbours, 1% of frames lost. Theirs gossip to three random members every 300 ms; ours have
-four neighbours each (a torus of 20 x 10), and announce what others say within 115 ms. After 30 s
-one node is started anew, with a new presence: the time until all 199 others hold it. The bytes
-are those that all links carry in the 3,617 ms after the start, whatever for: theirs spend 582 B/s
-for so long on one change, 2,105 bytes a node. Who is done sooner must not pay for it by a higher
-rate, nor leave out what is still said afterwards.
+Method: the setup follows ScaleCube's as far as a laser mesh can: 200 nodes, 2 ms of delay between
+neighbours, and 1% of frames lost. ScaleCube's nodes gossip to three random members every 300 ms.
+Ours have four neighbours each (a 20 x 10 torus), and announce other nodes' statements within 115
+ms. After 30 s one node is restarted and publishes a new presence record. The experiment measures
+the time until all 199 others hold that record. It counts all bytes on all links, whatever their
+purpose, in the 3,617 ms after the restart. In that time ScaleCube spends 2,105 bytes per node on
+one change. Using the same window for both means that finishing early does not inflate the rate, and
+that traffic after the last node is reached still counts.
 
-Expectation: 15 hops at the most, 115 ms and three light times each, and a lost frame mended by
-another way round: under 2 s, for fewer bytes than 582 B/s a node over the same time.
+Expectation: the record travels at most 15 hops, each of which takes 115 ms and three light times,
+and another path makes up for a lost frame. It reaches all nodes in under 2 s, with less than 582
+B/s per node over the same window.
 """
 
 from __future__ import annotations
@@ -21,15 +23,20 @@ from protocols.types import MILLISECOND, SECOND, NodeId
 from sim.world import World
 
 THEIRS_NS = 3_617 * MILLISECOND
-"""What ScaleCube's gossip takes to reach all 200."""
+"""Time that ScaleCube's gossip takes to reach all 200 nodes."""
 
 COLUMNS = 20
+"""Number of columns of the torus."""
+
 ROWS = 10
+"""Number of rows of the torus."""
+
 NAMES = [f"n{row}-{column}" for row in range(ROWS) for column in range(COLUMNS)]
+"""The names of all nodes, each made of its row and column."""
 
 
 def _neighbours() -> list[dict[str, Any]]:
-    """A torus: every node keeps the cables to its right and below."""
+    """Return the cables of the torus, which link each node to the next in its row and column."""
     cables = []
     for row in range(ROWS):
         for column in range(COLUMNS):
@@ -48,6 +55,7 @@ SCENARIO = {
     "sample_every": "5s",
     "expect": {"dissemination_ms_max": 2000, "bytes_per_second_per_node_max": 582, "alive": 200},
 }
+"""The scenario that the experiment runs in, with the bounds expected of its metrics."""
 
 
 def experiment(world: World) -> dict[str, float]:
@@ -73,6 +81,6 @@ def experiment(world: World) -> dict[str, float]:
 
 
 def _issued(world: World, at: str, author: NodeId) -> int:
-    """When the presence of a node was issued that another holds; 0 for none."""
+    """Return the issue time of `author`'s presence record at node `at`, or 0 if it has none."""
     member = world.node(at).router.members.get(author)
     return member.issued_at if member else 0

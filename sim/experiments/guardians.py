@@ -1,19 +1,22 @@
-"""Question: what becomes of accepted jobs when 1, 5 and 20% of all satellites crash, or are lost?
+"""Question: what happens to accepted jobs when 1%, 5% or 20% of the satellites crash or are lost?
 
-Method: Iridium's 66 satellites and three cities. In each round every sixth satellite takes three
-jobs of one shard of 10 s, guarded by 3, 5 and 7 nodes, the result due at a satellite that comes to
-no harm; 3 s later satellites crash at once and are back after 30 s, or are lost for good, at once
-or one every 8 s, and replaced before the next round; last, half of them are cut off for 30 s. By
-round: jobs with so many guardians whose end is unknown, of 1; how many of these needlessly, as most
-guardians lived and could reach each other; jobs that were lost: accepted, and ended in another way
-than completed or unknown; shards of which two results were accepted; leases beyond one a shard, of
-1; how long after a holder was lost its shard was offered to another; and how much longer the mean
-job took than without harm.
+Method: Iridium's 66 satellites and three cities run a series of rounds. In each round, every sixth
+satellite accepts three jobs with one shard of 10 s, whose state is replicated on 3, 5 and 7 nodes
+(the guardians). Results go to a satellite that does not fail. Failures begin 3 s later. The victims
+either crash together and restart after 30 s (`crash`), are lost together (`gone`), or are lost one
+every 8 s (`going`). Lost satellites are replaced before the next round. In the last round, half of
+the satellites are partitioned from the rest for 30 s (`cut`). Each round reports the fraction of
+jobs with N guardians whose outcome is unknown (`unknown_N`), the accepted jobs that ended as
+neither completed nor unknown (`lost`), the extra leases per shard (`anew`), the mean time from the
+loss of a shard's holder to the next offer (`after_s`), and how much longer the mean job took than
+without failures (`longer_s`). The totals also count jobs whose outcome is unknown although a quorum
+of their guardians was alive and connected (`needless`), and shards for which two results were
+accepted (`accepted_twice`).
 
-Expectation: no job is lost, and no result accepted twice. A job's end is unknown only if most of
-its guardians are gone before others can take their places (half a minute): of a blow to a fifth,
-one job in ten with three guardians, one in seventeen with five, one in thirty with seven, by chance
-alone. Who crashes and comes back costs time, and no job.
+Expectation: no job is lost, and no result is accepted twice. A job's outcome is unknown only if a
+majority of its guardians is lost before they can be replaced, which takes half a minute. When a
+fifth of the satellites is lost at once, the probability of that is 1 in 10 with three guardians, 1
+in 17 with five, and 1 in 30 with seven. A crash followed by a restart delays jobs, but loses none.
 """
 
 from __future__ import annotations
@@ -30,17 +33,31 @@ from sim.scenario.actions import Submit
 from sim.world import World, submit_job
 
 CITIES = ("London", "Tokyo", "Nairobi")
+"""The cities that have a ground station."""
+
 COUNTS = (3, 5, 7)
+"""The numbers of guardians that are compared."""
+
 COLUMNS = (*(f"unknown_{count}" for count in COUNTS), "lost", "anew", "after_s")
+"""The measurements that are reported for each round."""
+
 HARM_S = 3
+"""Seconds from the submission of a round's jobs to the first failure."""
+
 DOWN_S = 30
+"""Seconds for which a crash or a partition lasts."""
+
 LOSS_EVERY_S = 8
+"""Seconds between losses in the rounds in which satellites are lost one at a time."""
+
 SETTLED_S = 60
-"""After the harm; all have heard by then who is gone."""
+"""Seconds after the first failure at which the nodes are assumed to know who is dead."""
 
 DEADLINE_S = 90
+"""Deadline of each job, in seconds after its submission."""
+
 ROUND_S = 215
-"""A round lasts until the last job must be known to be unknown."""
+"""Length of a round in seconds, enough for every job to end or be reported as unknown."""
 
 SCENARIO = {
     "constellation": "iridium",
@@ -50,22 +67,23 @@ SCENARIO = {
     "node": {"roster": "all"},
     "expect": {"lost": 0, "accepted_twice": 0, "needless": 0},
 }
+"""The scenario that the experiment runs in, with the bounds expected of its metrics."""
 
 
 class Round:
-    """Jobs under one kind of harm."""
+    """One round of the experiment: a set of jobs that run during one kind of failure."""
 
     def __init__(self, world: World, victims: list[str]) -> None:
         self.world = world
         self.victims = victims
         self.jobs: dict[JobId, int] = {}
-        """With how many guardians each has."""
+        """The number of guardians of each job."""
         self.doomed: set[JobId] = set()
-        """Those that no majority of their guardians can settle any more."""
+        """The jobs that have lost their quorum of guardians, and so cannot commit an outcome."""
         self.lost_at: dict[str, Instant] = {}
 
     def run(self, harm: Callable[[Round], None]) -> dict[str, float]:
-        """Jobs, then harm among those who have them, then what became of them."""
+        """Submit the jobs, inject failures by calling `harm`, and return the measurements."""
         world = self.world
         satellites = [name for name in world.hosts if name not in CITIES]
         sinks = [name for name in satellites if name not in self.victims][::20]
@@ -86,6 +104,7 @@ class Round:
         return found
 
     def lose(self, victim: str) -> None:
+        """Kill a satellite, and record the time of its failure."""
         self.lost_at[victim] = self.world.now
         self.world.kill(victim)
 
@@ -94,7 +113,7 @@ class Round:
         return max((node.scheduler.replicator.members_of(job) for node in nodes), key=len)
 
     def _is_doomed(self, members: tuple[NodeId, ...]) -> bool:
-        """Whether none of them reaches a majority: the others are gone, or behind those who are."""
+        """Return whether no live guardian in `members` can reach a majority of them."""
         hosts = [host for node in members if (host := self.world.host_of(node)) and host.node]
         living = {host.id for host in hosts}
         reach = [
@@ -131,7 +150,7 @@ class Round:
         }
 
     def _waits(self, log: JobLog) -> list[float]:
-        """From the loss of each holder to the next offer of its shard."""
+        """Return the seconds from each failure of a shard's holder to the shard's next offer."""
         offers = [
             (at, self.world.name_of(NodeId(r.node or "")))
             for at, r in log.steps
@@ -148,7 +167,7 @@ class Round:
 def experiment(world: World) -> dict[str, float]:
     satellites = [name for name in world.hosts if name not in CITIES]
     chance = random_stream(world.seed, "victims")
-    world.checker = None  # the swarm tries the laws; here they would take half of the time
+    world.checker = None  # Invariant checks would double the run time; the fuzzer covers them.
     world.run_for(10 * SECOND)
     rounds = {"calm": Round(world, []).run(lambda _: None)}
     harms = {"crash": _crash, "gone": _blow, "going": _losses}
@@ -166,7 +185,7 @@ def experiment(world: World) -> dict[str, float]:
 
 
 def _crash(harmed: Round) -> None:
-    """All at once; each is back after a while, on its own disk."""
+    """Kill all victims at once, and restart each from its own disk after `DOWN_S`."""
     world = harmed.world
     for victim in harmed.victims:
         harmed.lose(victim)
@@ -174,17 +193,20 @@ def _crash(harmed: Round) -> None:
 
 
 def _blow(harmed: Round) -> None:
+    """Kill all victims at once, for the rest of the round."""
     for victim in harmed.victims:
         harmed.lose(victim)
 
 
 def _losses(harmed: Round) -> None:
+    """Kill the victims one at a time, `LOSS_EVERY_S` apart, for the rest of the round."""
     for number, victim in enumerate(harmed.victims):
         at = harmed.world.now + number * LOSS_EVERY_S * SECOND
         harmed.world.at(at, partial(harmed.lose, victim))
 
 
 def _cut(harmed: Round) -> None:
+    """Partition the victims from the other nodes for `DOWN_S`."""
     harmed.world.partition(harmed.victims)
     harmed.world.at(harmed.world.now + DOWN_S * SECOND, harmed.world.heal)
 

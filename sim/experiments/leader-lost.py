@@ -1,13 +1,14 @@
-"""Question: how much long work is done twice when the daemons that lead its jobs are lost?
+"""Question: how much of a long job's work is repeated when the job's leader is lost?
 
-Method: Iridium's 66 satellites. Five of them, far apart, take a job of four shards of 1 min each,
-with three guardians and the result due at a satellite that comes to no harm. Half-way those five
-are lost for good, one every 4 s. Workers are looked at each second. What the five had done
-themselves is lost with them, whoever leads (`own`, a share of the work); what else was worked
-beyond what the shards take was done twice (`twice`).
+Method: five of Iridium's 66 satellites, far apart, each accept a job with four shards of 1 min and
+three guardians. Results go to a satellite that does not fail. Halfway through, the five leaders are
+killed permanently, one every 4 s. Running shards are sampled every second. Work that ran on the
+five leaders themselves is lost with them in any case, and is reported as `own`. Any other work
+beyond what the shards need was repeated, and is reported as `twice`. Both are fractions of the work
+needed.
 
-Expectation: all other holders go on, and the next leaders take them as they are: nothing is done
-twice. No job is lost, and no result is accepted twice.
+Expectation: shards on all other nodes keep running, and the new leaders adopt them, so no work is
+repeated. No job is lost, and no result is accepted twice.
 """
 
 from __future__ import annotations
@@ -20,11 +21,22 @@ from sim.scenario.actions import Submit
 from sim.world import World, submit_job
 
 JOBS = 5
+"""Number of jobs, each with a different leader."""
+
 SHARDS = 4
+"""Number of shards in each job."""
+
 SHARD_S = 60
+"""Run time of each shard, in seconds."""
+
 LOST_S = 30
+"""Seconds from the submission of the jobs until the first leader is killed."""
+
 LOSS_EVERY_S = 4
+"""Seconds between the failures of successive leaders."""
+
 DEADLINE_S = 150
+"""Deadline of each job, in seconds after its submission."""
 
 SCENARIO = {
     "constellation": "iridium",
@@ -33,10 +45,11 @@ SCENARIO = {
     "node": {"roster": "all"},
     "expect": {"completed": JOBS, "accepted_twice": 0, "twice_max": 0.01},
 }
+"""The scenario that the experiment runs in, with the bounds expected of its metrics."""
 
 
 def experiment(world: World) -> dict[str, float]:
-    world.checker = None  # the swarm tries the laws
+    world.checker = None  # Skip the invariant checks; the fuzzer covers them.
     world.run_for(10 * SECOND)
     satellites = list(world.hosts)
     leaders = satellites[::13][:JOBS]

@@ -1,15 +1,15 @@
-"""Question: who is declared dead though it lives, on a moving shell, by us and by plain SWIM?
+"""Question: on a moving shell, how often do meshd and plain SWIM declare a live node dead?
 
-Method: 144 satellites in 12 planes, and 8 cities, which see none for minutes at a time; 1% of
-frames are lost (of SWIM's messages: end to end, over however many hops). For four minutes, every
-15 s, another satellite stands still for 6 s and goes on. Then one stops for good. The same once
-with our nodes, frame by frame, and once with SWIM as memberlist has it by default
-(`sim/benchmarks/swim.py`). A false death is a node held for dead (by us: gone) by anybody while its
-process runs. Detected:
-when the first knows of the last stop, and when 90% do, since cities in a gap hear of nothing.
+Method: there are 144 satellites in 12 planes and 8 cities, which have no satellite in view for
+minutes at a time. 1% of frames are lost; for SWIM, 1% of messages are lost end to end, regardless
+of the number of hops. For four minutes, a different satellite is paused for 6 s every 15 s. Then
+one stops permanently. This runs once with meshd's nodes, simulating every frame, and once with SWIM
+using memberlist's defaults (`sim/benchmarks/swim.py`). A false death is counted when any node
+declares a running node dead (meshd's state `gone`). For the permanent stop, the experiment measures
+when the first node knows and when 90% do, because cities in a coverage gap receive no gossip.
 
-Expectation: SWIM buries cities in every gap longer than its 12 s of suspicion, and takes longer
-than that to notice a stop; ours notices within 2.2 s, and buries nobody.
+Expectation: SWIM declares a city dead in every gap longer than its suspicion timeout of 12 s, and
+takes longer than 12 s to detect the stop. meshd detects it within 2.2 s, with no false deaths.
 """
 
 from __future__ import annotations
@@ -26,11 +26,22 @@ from sim.scenario.actions import Pause, Resume
 from sim.world import World
 
 SETTLE_S = 20
+"""Seconds that the mesh runs before the first pause."""
+
 PAUSES = 16
+"""Number of temporary pauses, each of a different satellite."""
+
 PERIOD_S = 15
+"""Seconds from the start of one pause to the start of the next."""
+
 PAUSED_S = 6
+"""Duration of each temporary pause, in seconds."""
+
 LAST_S = 30
+"""Seconds allowed for detecting the permanent stop."""
+
 STEP_NS = 100 * MILLISECOND
+"""Interval at which meshd's nodes are polled for false deaths."""
 
 SCENARIO = {
     "constellation": "D:550:53:144/12/5",
@@ -46,6 +57,7 @@ SCENARIO = {
         "swim_false_deaths_min": 1,
     },
 }
+"""The scenario that the experiment runs in, with the bounds expected of its metrics."""
 
 
 def experiment(world: World) -> dict[str, float]:
@@ -64,7 +76,7 @@ def _ours(world: World, sites: list[int]) -> dict[str, float]:
         world.injector.table[Pause](Pause(nodes=names[site]))
         false += _watch(world, PAUSED_S, {site})
         world.injector.table[Resume](Resume(nodes=names[site]))
-        world.run_for(SECOND)  # it says that it is there
+        world.run_for(SECOND)  # Give the resumed node time to announce that it is alive.
         false += _watch(world, PERIOD_S - PAUSED_S - 1, set())
     spent = (world.now - began) / SECOND
     rate = (world.medium.bytes_carried - carried) / spent / len(names)
@@ -89,7 +101,10 @@ def _ours(world: World, sites: list[int]) -> dict[str, float]:
 
 
 def _watch(world: World, seconds: int, still: set[int]) -> int:
-    """Let time go on; how many times anyone has come to hold a running node for gone."""
+    """Run for `seconds`, and count the (node, peer) pairs in which a running peer is declared dead.
+
+    `still` holds the indices of the paused hosts, which are ignored.
+    """
     wrong: set[tuple[str, str]] = set()
     running = {host.id: host for host in world.hosts.values() if host.index not in still}
     for _ in range(seconds * SECOND // STEP_NS):
@@ -132,13 +147,16 @@ def _swim(seed: int, plan: ContactPlan, sites: list[int]) -> dict[str, float]:
 
 
 def _rank(times: list[Instant], count: int, at: Instant) -> float:
-    """When 90% knew; LAST_S if they never did."""
+    """Return the seconds from `at` until 90% of `count` nodes knew, or `LAST_S` if fewer did."""
     rank = count * 9 // 10
     return (times[rank] - at) / SECOND if len(times) > rank else LAST_S
 
 
 def _delays(plan: ContactPlan):  # type: ignore[no-untyped-def]
-    """Light times of the shortest paths, as they are every ten seconds."""
+    """Return a function that gives the shortest-path delay between two sites, or None if no path.
+
+    The paths are recomputed for every ten seconds of simulated time.
+    """
     found: dict[int, np.ndarray] = {}
 
     def delay(a: int, b: int, now: Instant) -> Duration | None:
@@ -151,7 +169,7 @@ def _delays(plan: ContactPlan):  # type: ignore[no-untyped-def]
             graph = coo_array((light, ends), shape=(plan.n_sites, plan.n_sites))
             found.clear()
             found[tick] = dijkstra(graph.tocsr(), directed=False)
-        way = found[tick][a, b]
-        return None if np.isinf(way) else int(way)
+        delay_ns = found[tick][a, b]
+        return None if np.isinf(delay_ns) else int(delay_ns)
 
     return delay

@@ -1,12 +1,13 @@
-"""Question: does a pipeline that has begun run through, where everybody has something to do?
+"""Question: once a pipeline has started on a busy mesh, does it run without stalling?
 
-Method: 24 satellites of one slot each, of which other work fills three in four. Every 12 s a city
-submits a model in four parts of 5 s, each of which is 2 MB, over links of 20 Mb/s, and takes the
-output of the part before it. A pipeline stands still while it has begun, has not ended, and none of
-its parts runs. Four such parts alone take 20 s.
+Method: 24 satellites have one slot each, and background jobs fill three quarters of the slots.
+Every 12 s a city submits a model split into four stages. Each stage runs for 5 s, has 2 MB of
+weights, and takes the output of the previous stage. Links carry 20 Mb/s. A pipeline is stalled when
+it has started and not ended, but none of its stages is running. Without stalls, the four stages
+take 20 s.
 
-Expectation: the parts have their places, and are there, before they are needed: at the median a
-pipeline stands still for less than a second in all, and for longer than a part takes next to never.
+Expectation: each stage has its slot and its weights before it is needed. The median pipeline stalls
+for less than a second in total, and almost none stalls for longer than one stage takes to run.
 """
 
 from __future__ import annotations
@@ -20,17 +21,36 @@ from sim.scenario.actions import Submit
 from sim.world import World, submit_job
 
 CITIES = ["London", "Tokyo", "New York"]
+"""The cities that submit jobs."""
+
 PARTS = 4
+"""Number of stages in each pipeline."""
+
 PART_S = 5.0
+"""Run time of each pipeline stage, in seconds."""
+
 PART_BYTES = 2_000_000
+"""Size of the weights of each pipeline stage."""
+
 PIPELINES = 10
+"""Number of pipelines that are submitted."""
+
 EVERY_S = 12
+"""Seconds between pipeline submissions."""
+
 SHARDS = 18
+"""Mean number of shards in a background job."""
+
 SHARD_S = 10.0
+"""Run time of each background shard, in seconds."""
+
 OTHERS_EVERY_S = 10
-"""Of other work."""
+"""Seconds between submissions of background jobs."""
 STEP_NS = 200 * MILLISECOND
+"""Interval at which the pipelines are checked for stalls."""
+
 WAITS = (Phase.WAITING, Phase.OFFERED, Phase.HELD)
+"""The phases of a shard that has not finished yet."""
 
 SCENARIO = {
     "constellation": "D:1400:53:24/4/1",
@@ -45,6 +65,7 @@ SCENARIO = {
         "stood_still_max": 0.1,
     },
 }
+"""The scenario that the experiment runs in, with the bounds expected of its metrics."""
 
 
 def experiment(world: World) -> dict[str, float]:
@@ -79,7 +100,7 @@ def experiment(world: World) -> dict[str, float]:
 
 
 def _submit(world: World, city: str, number: int) -> JobId:
-    """A model in parts, each with weights of its own."""
+    """Submit a pipeline from `city`, with different weights for each stage, and return its id."""
     parts = [
         random_stream(world.seed, "part", number, part).randbytes(8) * (PART_BYTES // 8)
         for part in range(PARTS)
@@ -97,7 +118,7 @@ def _submit(world: World, city: str, number: int) -> JobId:
 
 
 def _watch(world: World, pipelines: list[JobId], still: dict[str, Duration]) -> None:
-    """Add a step to each pipeline that has begun and not ended, and of which nothing runs."""
+    """Add `STEP_NS` to the total in `still` of each pipeline that is stalled now."""
     running = {
         lease[0]
         for host in world.hosts.values()
@@ -114,6 +135,6 @@ def _watch(world: World, pipelines: list[JobId], still: dict[str, Duration]) -> 
 
 
 def _took(world: World, names: list[JobId]) -> list[float]:
-    """Seconds from submission to the end, the shortest first, of jobs that have ended."""
+    """Return the durations of the jobs that have ended, in seconds, in ascending order."""
     rows = [view.row for name in names if (view := world.job(name)) is not None]
     return sorted((row.ended_at - row.submitted_at) / SECOND for row in rows if row.ended_at)

@@ -1,11 +1,13 @@
-"""Question: how long does a service over London stand still when its satellite leaves, or dies?
+"""Question: how long is a service over London interrupted when its satellite leaves or fails?
 
-Method: 66 satellites of an Iridium-like constellation, each with a daemon, and London, which keeps
-a service that takes a turn every 30 s. Each state is made from the one before, on the satellite
-that stays longest within 2,300 km. After half an hour who serves is lost without a word.
+Method: the 66 satellites of an Iridium-like constellation and London each run a daemon. London
+controls a service that runs one turn every 30 s. Each turn computes a new state from the previous
+one, on the satellite that will stay longest within 2,300 km. After half an hour the serving
+satellite is killed without warning.
 
-Expectation: the successor has rehearsed, so a hand-over costs an offer and the fetch of the state:
-some light times, below 100 ms. A loss costs the lease, 6 s, and no state that was reached.
+Expectation: the successor has already run a standby copy of a turn, so a handover needs only an
+offer and a fetch of the state. That takes a few light times, under 100 ms. A failure interrupts the
+service until the lease expires after 6 s, and loses no completed state.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ SCENARIO = {
         "turns_min": 115,
     },
 }
+"""The scenario that the experiment runs in, with the bounds expected of its metrics."""
 
 
 def experiment(world: World) -> dict[str, float]:
@@ -42,7 +45,7 @@ def experiment(world: World) -> dict[str, float]:
     world.inject(home, BlobStored(model, 16))
     world.inject(home, ServiceWanted("count", msgspec.msgpack.encode(turn), 30 * SECOND))
     world.run_for(30 * MINUTE)
-    while _service(world).row.job is None:  # in the middle of a turn
+    while _service(world).row.job is None:  # Wait until a turn is in progress.
         world.run_for(100 * MILLISECOND)
     serving = _service(world).row.node
     assert serving is not None

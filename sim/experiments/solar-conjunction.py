@@ -1,13 +1,13 @@
-"""Question: what do packets feel of the Sun shining into the receivers of the lasers?
+"""Question: how are packets affected when the Sun blinds the receivers of laser links?
 
-Method: 66 satellites and three cities for 20 minutes of a day on which the Sun stands in the
-plane of some of their orbits (14 January 2026). A laser is blind while the Sun is within 3
-degrees of the direction in which one of its ends looks: the orbits say when, looked at every 5
-s, but no router is told. A ping between the cities every second.
+Method: 66 satellites and three cities run for 20 minutes on 14 January 2026, when the Sun lies in
+the plane of some of the orbits. A laser link is blinded while either end points within 3 degrees of
+the Sun. This is computed from the orbits every 5 s, but the routers are not notified. The cities
+exchange one ping per second.
 
-Expectation: several lasers go blind, for some minutes at most each. A blind link falls silent
-within 2 s and is routed round, so a ping is late by 15 s at the most, nine of ten by nothing,
-and none is lost but those for whom there is no other way.
+Expectation: several links are blinded, each for at most a few minutes. A blinded link is detected
+as silent within 2 s, and packets are routed around it. No ping is delayed by more than 15 s, nine
+in ten are not delayed at all, and a ping is lost only if there is no other path.
 """
 
 from __future__ import annotations
@@ -23,7 +23,10 @@ from sim.experiment import ExperimentMesh
 from sim.scenario.actions import Cut, Mend
 
 HALF_CONE_DEG = 3.0
+"""Angle from the Sun within which a laser receiver is blinded, in degrees."""
+
 STEP_S = 5
+"""Seconds between updates of the set of blinded links."""
 
 SCENARIO = {
     "constellation": "iridium",
@@ -36,6 +39,7 @@ SCENARIO = {
     "packets": [{"count": 1180, "rate_hz": 1.0, "at": "10s", "ping": True}],
     "expect": {"lasers_blinded_min": 2, "packets_lost_max": 12, "excess_us_p90_max": 50},
 }
+"""The scenario that the experiment runs in, with the bounds expected of its metrics."""
 
 
 async def experiment(mesh: ExperimentMesh) -> None:
@@ -55,7 +59,7 @@ async def experiment(mesh: ExperimentMesh) -> None:
 
 
 def blinded(plan: ContactPlan, at: Instant) -> set[tuple[str, str]]:
-    """The lasers with an end that looks into the Sun."""
+    """Return the pairs of satellites whose laser link has an end that points at the Sun."""
     assert plan.trajectory is not None
     sun = sun_direction(np.array([at]))[0]
     found = set()

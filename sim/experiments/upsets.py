@@ -1,12 +1,13 @@
-"""Question: how many results does radiation spoil, and what does it cost to catch them?
+"""Question: how many results does radiation corrupt, and what does it cost to detect them?
 
-Method: 66 satellites at 780 km, and a sky so rough that a quiet hour of computing is struck 14
-times, ten times as often over the South Atlantic (a real one: once in 1e4 to 1e7 hours). Six jobs
-of 48 shards of 10 s go one after the other through each way of checking: none, "dup", "vote:3". A
-result is wrong if it is not what its inputs give.
+Method: 66 satellites at 780 km suffer 14 single-event upsets per hour of computing, and ten times
+as many over the South Atlantic Anomaly. Real rates are far lower: one in 1e4 to 1e7 hours. Six jobs
+with 48 shards of 10 s run one after another in each verification mode: "none", "dup" and "vote:3".
+A result is wrong if it differs from the correct output for its inputs.
 
-Expectation: unchecked, some in a hundred are wrong. Checked, none is, since two runs that are
-struck do not put out the same; "dup" runs each shard twice and those that differ once more.
+Expectation: without verification, a few percent of the results are wrong. With verification none
+is, because two corrupted runs do not produce the same output. "dup" runs each shard twice, and once
+more if the two outputs differ.
 """
 
 from __future__ import annotations
@@ -17,9 +18,16 @@ from sim.scenario.actions import Submit
 from sim.world import World, submit_job
 
 CHECKS = {"none": "none", "dup": "dup", "vote_3": "vote:3"}
+"""The job's `verify` setting for each mode, keyed by the suffix of the mode's metric names."""
+
 JOBS = 6
+"""Number of jobs that run in each verification mode."""
+
 SHARDS = 48
+"""Number of shards in each job."""
+
 PERIOD_S = 60
+"""Seconds that each job is given before its results are checked and the next is submitted."""
 
 SCENARIO = {
     "constellation": "iridium",
@@ -35,6 +43,7 @@ SCENARIO = {
         "runs_dup_max": 2.5,
     },
 }
+"""The scenario that the experiment runs in, with the bounds expected of its metrics."""
 
 
 def experiment(world: World) -> dict[str, float]:
