@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+import shutil
+import textwrap
 from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Annotated, TypeAlias
@@ -33,7 +35,7 @@ Constellation: TypeAlias = Annotated[
     str | None,
     typer.Option(
         "--constellation",
-        help="Constellation to use offline (without a daemon): a preset from `meshd "
+        help="Constellation to compute with, without a daemon: a preset from `meshd "
         "constellations`, or a code such as D:550:53:1584/72/1.",
     ),
 ]
@@ -41,7 +43,7 @@ Catalog: TypeAlias = Annotated[
     list[str] | None,
     typer.Option(
         "--catalog",
-        help="File or folder of orbits to use offline (without a daemon): TLE, OMM, OEM or "
+        help="File or folder of orbits to compute with, without a daemon: TLE, OMM, OEM or "
         "operators' ephemerides. Can be repeated.",
     ),
 ]
@@ -49,8 +51,8 @@ PlanFile: TypeAlias = Annotated[
     str | None,
     typer.Option(
         "--plan",
-        help="Contact plan in the format of NASA's ION, to use offline (without a daemon) "
-        "instead of orbits.",
+        help="Contact plan in the format of NASA's ION to compute with instead of orbits, "
+        "without a daemon.",
     ),
 ]
 Stations: TypeAlias = Annotated[
@@ -65,8 +67,8 @@ LinkRules: TypeAlias = Annotated[
     list[str] | None,
     typer.Option(
         "--link",
-        help="Override one link rule offline (without a daemon), as KEY=VALUE, such as "
-        "isl=fitted. Can be repeated.",
+        help="Override one link rule of the given constellation or catalogue, as KEY=VALUE, such "
+        "as isl=fitted. Can be repeated.",
     ),
 ]
 
@@ -147,6 +149,9 @@ def print_error(error: MeshError, json: bool) -> int:
 TABLE_COLUMNS = 100
 """Width, in characters, above which a table drops its empty and optional columns."""
 
+DESCRIPTION_COLUMNS_MIN = 20
+"""Minimum width, in characters, to which a description is wrapped in a very narrow terminal."""
+
 OPEN_WARNING = (
     "OPEN MODE: no operator is configured, so this daemon trusts and links to any node. For "
     "experiments only; close the mesh with --trust operator.toml (meshd operator init makes one)"
@@ -202,6 +207,19 @@ def print_fields(pairs: Sequence[tuple[str, object]]) -> None:
     width = max(len(name) for name, _ in pairs)
     for name, value in pairs:
         print_line(f"{name.ljust(width)}  {_text(value)}")
+
+
+def print_definitions(pairs: Sequence[tuple[str, str]]) -> None:
+    """Print names with their descriptions on stdout, wrapping each description in its column.
+
+    Lines are at most `TABLE_COLUMNS` wide, or as wide as the terminal if that is narrower.
+    """
+    columns = min(TABLE_COLUMNS, shutil.get_terminal_size((TABLE_COLUMNS, 0)).columns)
+    indent = max(len(name) for name, _ in pairs) + 2
+    width = max(DESCRIPTION_COLUMNS_MIN, columns - indent)
+    for name, description in pairs:
+        first, *rest = textwrap.wrap(description, width, break_on_hyphens=False) or [""]
+        print_line(name.ljust(indent) + first, *(" " * indent + line for line in rest))
 
 
 def _text(value: object) -> str:

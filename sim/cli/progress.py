@@ -7,14 +7,13 @@ reach each instant, and scales that estimate by how long the work so far has rea
 
 from __future__ import annotations
 
-import threading
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Iterator
+from contextlib import contextmanager
 from math import sqrt
 from typing import NamedTuple
 
-from meshd.adapters.terminal import REDRAW_S, ProgressLine
+from meshd.adapters.terminal import live_progress
 from meshd.cli.output import format_duration
 from meshd.sky import parse_duration
 from protocols.types import SECOND, Instant
@@ -132,29 +131,5 @@ def run_progress(scenario: Scenario, topology: Topology, mode: Mode) -> Iterator
         done = f"{(now - start) // SECOND} of {scenario.duration_ns / SECOND:.0f} s"
         return f"simulating ({mode}) ... {done} in {spent_s:.0f} s, about {left} left"
 
-    with showing_progress(describe):
+    with live_progress(describe):
         yield advance
-
-
-@contextmanager
-def showing_progress(describe: Callable[[], str]) -> Iterator[None]:
-    """Keep a progress line on stderr up to date while the block runs.
-
-    Args:
-        describe: Returns the current text of the line. A background thread calls it several times
-            a second, so the line also advances while the main thread is busy or waiting.
-    """
-    ended = threading.Event()
-
-    def tick() -> None:
-        with suppress(OSError), ProgressLine() as line:
-            while not ended.wait(REDRAW_S):
-                line.show(describe())
-
-    ticker = threading.Thread(target=tick, daemon=True)
-    ticker.start()
-    try:
-        yield
-    finally:
-        ended.set()
-        ticker.join()

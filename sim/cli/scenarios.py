@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.cli.output import print_fields
+from meshd.cli.output import print_definitions
 from sim.experiment import open_scenario
 from sim.outcomes.metrics import METRICS
 from sim.scenario.files import bundled_scenarios
@@ -14,7 +14,7 @@ def list_() -> None:
         (name, " ".join(open_scenario(str(path)).scenario.question.split()))
         for name, path in bundled_scenarios().items()
     ]
-    print_fields(rows)
+    print_definitions(rows)
 
 
 def metrics() -> None:
@@ -23,4 +23,4 @@ def metrics() -> None:
     Use these names in a scenario's `expect` table. A plain name expects an exact value; append
     `_min` or `_max` for a lower or upper bound.
     """
-    print_fields([(name, meaning) for name, (meaning, _) in METRICS.items()])
+    print_definitions([(name, meaning) for name, (meaning, _) in METRICS.items()])

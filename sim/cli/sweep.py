@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shlex
-import shutil
 import sys
 import time
 from collections.abc import Iterator, Sequence
@@ -13,13 +12,12 @@ from typing import Annotated
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_line, print_status, working
+from meshd.adapters.terminal import live_progress, print_json, print_line, print_status, working
 from meshd.cli.output import format_duration, table_lines
 from meshd.distribution import installed_version
 from protocols.errors import InputError, MeshError
 from sim.cli.options import DriverOption, JsonOption, ScenarioArgument
 from sim.cli.output import EXIT_UNMET, interrupted, print_warnings, refuse
-from sim.cli.progress import showing_progress
 from sim.cli.run import prepare_aloud
 from sim.experiment import DriverName, open_scenario
 from sim.outcomes.metrics import METRICS
@@ -211,11 +209,7 @@ def _progress() -> Iterator[ProgressCallback]:
             with suppress(OSError):  # a full disk under the log must not stop the sweep
                 print_status(line)
 
-    def describe() -> str:
-        # A line that wraps cannot be redrawn in place.
-        return status[: shutil.get_terminal_size().columns - 1]
-
-    with showing_progress(describe) if is_terminal else nullcontext():
+    with live_progress(lambda: status) if is_terminal else nullcontext():
         yield report
 
 

@@ -117,7 +117,7 @@ def traffic(
 
 
 def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
-    from sim.research.congestion import hold_against_packets
+    from sim.research.congestion import compare_with_packets
     from sim.research.population import GEONAMES
     from sim.research.rain import ITU, parse_rain
     from sim.research.study import parse_step
@@ -137,7 +137,7 @@ def _findings(command: StudyCommand, options: dict[str, Any]) -> Findings:
         findings, first = study_traffic(study, model, study.instants(step, INSTANTS_MAX), advance)
     if options["packets"]:
         with working("sending packets") as advance:
-            findings |= hold_against_packets(study, first, options["packets"], advance)
+            findings |= compare_with_packets(study, first, options["packets"], advance)
     return findings | Findings({}, credits=[GEONAMES] * has_cities + [ITU] * bool(rain))
 
 

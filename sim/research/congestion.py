@@ -36,7 +36,7 @@ FILLING_NS = SECOND // 2
 """Time for which pairs send before goodput is measured, so that links and queues fill up."""
 
 
-def hold_against_packets(
+def compare_with_packets(
     study: Study, shares: Shares, packets: int, advance: Advance = ignore_progress
 ) -> Findings:
     """Compare the max-min fair rates of the flow model with the goodput of simulated packets.

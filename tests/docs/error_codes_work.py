@@ -138,6 +138,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The node does not have the blob.",
             "Use `--from` to name a node that has it.",
         ),
+        "fetch-timeout": (
+            "No data of the blob arrived in time, usually because its source is unreachable.",
+            "Run the same command later to resume the transfer.",
+        ),
         "blob-too-large": (
             "The blob exceeds the maximum blob size, or the capacity of the store.",
             "Split the file, or raise `blobs_max_mb`.",

@@ -82,9 +82,12 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         ),
     ),
     "Jobs": (
-        Limit("size of a job file", "meshd.jobfiles:DOCUMENT_BYTES_MAX", "bytes", "bad-job-file"),
+        Limit("characters in a job file", "meshd.jobfiles:DOCUMENT_BYTES_MAX", "", "bad-job-file"),
+        Limit("stages in a job file", "protocols:STAGES_MAX", "", "bad-job-file"),
         Limit("shards in one job", "protocols:SHARDS_MAX", "", "bad-job"),
-        Limit("stages in one job, in addition to the first", "protocols:STAGES_MAX", "", "bad-job"),
+        Limit(
+            "stages in a `JobSpec`, in addition to the first", "protocols:STAGES_MAX", "", "bad-job"
+        ),
         Limit(
             "outputs of other shards that one shard reads", "protocols:INPUTS_MAX", "", "bad-job"
         ),

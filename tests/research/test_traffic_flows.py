@@ -14,7 +14,7 @@ import pytest
 from meshd.routing import snapshot_tree
 from protocols.errors import InputError
 from sim.report.study_folder import read_study
-from sim.research.congestion import hold_against_packets
+from sim.research.congestion import compare_with_packets
 from sim.research.demand import demand_of, gravity_demand, read_demand
 from sim.research.flows import max_min_fair, optimum_by_pair, optimum_over_links, optimum_over_paths
 from sim.research.network import Network, candidate_paths, network_at
@@ -170,7 +170,7 @@ def test_packets_through_nodes_get_what_the_flows_say(iridium: Study) -> None:
     demand = demand_of([("London", city, 8e9) for city in CITIES[1:3]] + [("Lima", "Lagos", 3e9)])
     shares = share_at(iridium, TrafficModel(lambda at: demand), iridium.start)
     assert shares.fair_bps.tolist() == [5e9, 5e9, 3e9]
-    runs = hold_against_packets(iridium, shares, 400).summary["packets"]
+    runs = compare_with_packets(iridium, shares, 400).summary["packets"]
     assert runs["paced"]["deviation"] < 0.05
     assert runs["greedy"]["goodput_gbps"] == pytest.approx(13, rel=0.05)
 

@@ -382,6 +382,15 @@ def test_list_metrics_and_version():
     assert cli.invoke(app, ["--version"]).stdout.startswith("meshsim ")
 
 
+@pytest.mark.parametrize(("columns", "widest"), [(60, 60), (200, 100)])
+@pytest.mark.parametrize("command", ["list", "metrics"])
+def test_listings_wrap_and_keep_all_their_text(command: str, columns: int, widest: int) -> None:
+    wide = cli.invoke(app, [command], env={"COLUMNS": "100"}).stdout
+    text = cli.invoke(app, [command], env={"COLUMNS": str(columns)}).stdout
+    assert max(map(len, text.splitlines())) <= widest
+    assert text.split() == wide.split()
+
+
 def test_quickstart_does_as_it_says():
     result = cli.invoke(app, ["run", "--no-out", "quickstart", "--json"])
     summary = json.loads(result.stdout)
