@@ -134,7 +134,7 @@ class Capability:
                 or none of the operators signed it.
         """
         if not token:
-            message = "this needs a capability of an operator; show one first"
+            message = "this request needs a capability (an access token) from an operator"
             raise MeshError("no-capability", message)
         for operator in operators:
             try:
@@ -142,7 +142,7 @@ class Capability:
             except _FAULTS:
                 continue
             return cls(str(biscuit.revocation_ids[0]), operator, biscuit)
-        message = "no operator that is trusted here has signed this capability"
+        message = "this capability is not signed by an operator that this node trusts"
         raise MeshError("bad-capability", message)
 
     def check(self, request: AccessRequest, shards: int, now: Instant) -> None:

@@ -181,7 +181,7 @@ class Leases:
             case Decline(code=code, until=until):
                 if phase not in (Phase.OFFERED, Phase.HELD):
                     return []
-                outcome = "took it, and gave it back" if phase is Phase.HELD else "declined"
+                outcome = "accepted, then returned" if phase is Phase.HELD else "declined"
                 job.watches[shard].exclude(source, until, outcome, code)
                 return self.reclaim(job, shard, code, now)
             case LogOutput(text=text):
@@ -426,7 +426,7 @@ class Leases:
         code = finished.code
         row = job.shards[finished.shard]
         if row.holder is not None:  # The node may be at fault, so try another one first.
-            job.watches[shard].exclude(row.holder, now, "failed it", code)
+            job.watches[shard].exclude(row.holder, now, "run failed", code)
             job.watches[shard].declined |= dict.fromkeys(
                 self._legacy_nodes_to_avoid(row.holder), now
             )

@@ -151,7 +151,7 @@ class PlacementConstraints:
             yield self._accelerator(job.accelerator)
         if spec.nodes:
             named = frozenset(spec.nodes)
-            yield lambda node, start, end: "" if node in named else "it is not one of those named"
+            yield lambda node, start, end: "" if node in named else "it is not in placement.nodes"
         if spec.labels:
             yield self._labels(frozenset(spec.labels))
         if spec.operator:
@@ -198,7 +198,7 @@ class PlacementConstraints:
         def check(node: NodeId, start: Instant, end: Instant) -> str:
             operator = self._operator_of(node)
             if operator is None:
-                return "it has shown no certificate of an operator"
+                return "it has no operator certificate"
             return "" if operator == wanted else f"its operator is {operator}"
 
         return check
@@ -218,7 +218,7 @@ class PlacementConstraints:
             change = light.next_change(start)
             if change is None or change >= end:
                 return ""
-            return f"it is in sunlight only until {format_time(change)}, and needed for longer"
+            return f"it is in sunlight only until {format_time(change)}, before the shard would end"
 
         return check
 
@@ -237,7 +237,9 @@ class PlacementConstraints:
                 return f"it is not over the region{before}"
             if until >= min(end, times.end):
                 return ""
-            return f"it is over the region only until {format_time(until)}, and needed for longer"
+            return (
+                f"it is over the region only until {format_time(until)}, before the shard would end"
+            )
 
         return check
 

@@ -9,13 +9,13 @@ from meshd.placement.auction import Auction
 from meshd.placement.candidates import NEVER_NS, Longs
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, NodeId
 
-FIRST = "the result is there first"
+FIRST = "its result arrives first"
 """Reason given for a node that was chosen because its result arrives first."""
 
-FIRST_PIPELINE = "the whole pipeline is there first"
+FIRST_PIPELINE = "it finishes the whole pipeline first"
 """Reason given for a node that was chosen because it lets the whole pipeline finish first."""
 
-IN_TIME = "the job waits longer for another shard: quicker nodes are left to shards that need them"
+IN_TIME = "not on the critical path, so faster nodes are left for other shards"
 """Reason given for choosing a slower node for a shard that is off the job's critical path."""
 
 DECLINED = "it has declined this shard, or did not answer"
@@ -71,14 +71,14 @@ def _why_not(auction: Auction, index: int, row: int, ends: Longs, chosen: int | 
         if later_ns >= 0:
             return f"{_span(later_ns)} slower"
         if auction.candidates.between_ns is not None:
-            return "quicker for this part, and slower for the pipeline"
-        return f"{_span(-later_ns)} quicker, and left to a shard that needs it"
+            return "faster for this shard, but slower for the whole pipeline"
+        return f"{_span(-later_ns)} faster, but left for a more urgent shard"
     if node in auction.lots[index].refused:
         return DECLINED
     if bid is not None and bid.code != "ok":
         return f"declined: {bid.code}"
     if node in auction.asked and auction.bids and bid is None:
-        return "asked, and silent"
+        return "probed, but did not answer"
     return "full"
 
 

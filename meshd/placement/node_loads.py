@@ -368,15 +368,15 @@ class LoadTable:
             return "out of reach"
         beacon, since = self._current(node, now)
         if beacon is None:
-            return "silent: it has not said lately what it can take on"
+            return "it has not reported its load recently"
         if beacon.slots == 0:
             return "it takes no work"
         if delays.kind not in (self._own_kinds if node == self._me else beacon.kinds):
             return f"it does not run work of kind {delays.kind!r}"
         if not checked and not self.reputation.trusts(node, now):
-            return "it has put out other results than others did"
+            return "its results were recently outvoted"
         if self._is_suspended(node, now):
-            return "it did not answer, and has not been heard of since"
+            return "it did not answer, and has not reported its load since"
         busy = beacon.running + beacon.queued
         wait_ns = beacon.wait_ns
         if sent := self._sent_since(since, node, now):

@@ -276,7 +276,7 @@ def why_no_route(plan: ContactPlan, source: int, target: int, at: Instant) -> st
     whole: ContactPlan | None = plan.cache.get(WHOLE)
     if whole is not None and snapshot_route(whole, source, target, at) is not None:
         ends = f"from {plan.names[source]} to {plan.names[target]}"
-        return f"every path {ends} crosses a node that is away or a link that is down"
+        return f"every path {ends} crosses a node or link that is down"
     when = format_time(at)
     unlinked = [
         site

@@ -42,4 +42,4 @@ class FetchRetries(Invariant):
             ]
             self.reached["a question for a blob was lost"] += bool(again)
             soon = max(again, default=local_time) <= local_time + SOON_NS
-            require(soon, "what a lost question asked for is soon asked for again", host.name, lost)
+            require(soon, "a lost blob request is retried soon", host.name, lost)

@@ -64,7 +64,9 @@ class ResourceBounds(Invariant):
         for usage_of in MACHINES:
             for name, amount, bound in usage_of(node):
                 if not 0 <= amount <= bound:
-                    require(False, "every account is within its bound", host.name, name, amount)
+                    require(
+                        False, "every queue and table is within its limit", host.name, name, amount
+                    )
         host.handled += 1
         if host.handled % SUM_CHECK_EVERY == 0:
             check_running_sums(host)
@@ -75,7 +77,7 @@ def check_running_sums(host: Host) -> None:
     assert host.node is not None
     store = host.node.forwarder.tables().custody
     size = sum(len(custody.packet.payload) for custody in store.packets.values())
-    require(size == store.bytes, "bytes held are those of the packets", host.name)
+    require(size == store.bytes, "the count of held bytes matches the packets", host.name)
     flight: Counter[tuple[str, int]] = Counter()
     for custody in store.packets.values():
         if custody.sent_to is not None:
@@ -83,7 +85,7 @@ def check_running_sums(host: Host) -> None:
             flight[custody.sent_to, packet.priority] += len(packet.payload)
     require(
         +store.flight == +flight,
-        "bytes in flight are those sent and not accepted",
+        "the count of bytes in flight matches the unacknowledged packets",
         host.name,
         flight,
     )
@@ -113,8 +115,8 @@ def _gossip(node: Node) -> tuple[Usage, ...]:
     queued = max(map(_queued, tables.peers.values()), default=0)
     return (
         ("records", len(tables.statements), TABLE_MAX),
-        ("what waits for a peer", queued, 3 * TABLE_MAX),
-        ("records in doubt", len(tables.pending), WAITING_MAX + REFUSED_MAX),
+        ("records queued for a peer", queued, 3 * TABLE_MAX),
+        ("records pending or refused", len(tables.pending), WAITING_MAX + REFUSED_MAX),
         ("records wanted", len(tables.wants), WANTED_MAX),
         ("neighbours missed", len(node.membership.missing), SUSPICIONS_MAX),
     )
@@ -139,7 +141,7 @@ def _blobs(node: Node) -> tuple[Usage, ...]:
     away, queued = node.blobs.serving()
     return (
         ("blobs kept", node.blobs.pins.kept_count, KEPT_MAX),
-        ("pieces away", away, server.SENDING_MAX),
+        ("pieces in flight", away, server.SENDING_MAX),
         ("pieces to be sent", queued, server.QUEUED_MAX),
     )
 
@@ -150,9 +152,9 @@ def _fetches(node: Node) -> tuple[Usage, ...]:
         return ()
     return (
         ("fetches", len(fetches), FETCHES_MAX),
-        ("pieces asked for", max(fetch.busy for fetch in fetches), WINDOW_MAX),
-        ("pieces asked for beyond those that came", max(map(_ahead, fetches)), WINDOW_FIRST),
-        ("patience with a piece", max(map(_piece_timeout_ns, fetches)), 10 * MINUTE),
+        ("pieces requested", max(fetch.busy for fetch in fetches), WINDOW_MAX),
+        ("pieces requested beyond those received", max(map(_ahead, fetches)), WINDOW_FIRST),
+        ("timeout of a piece request", max(map(_piece_timeout_ns, fetches)), 10 * MINUTE),
     )
 
 
@@ -174,9 +176,9 @@ def _jobs(node: Node) -> tuple[Usage, ...]:
     return (
         ("jobs", len(view.jobs), coordinator.JOBS_MAX + store.ENDED_MAX),
         ("auctions", view.auctions, auction.AUCTIONS_MAX),
-        ("places remembered", view.explanations, broker.EXPLANATIONS_MAX),
-        ("places held", view.holds, slots.HOLDS_MAX),
-        ("jobs guarded", len(view.replicas), replicator.REPLICATED_JOBS_MAX),
+        ("placement explanations", view.explanations, broker.EXPLANATIONS_MAX),
+        ("slots reserved", view.holds, slots.HOLDS_MAX),
+        ("jobs replicated", len(view.replicas), replicator.REPLICATED_JOBS_MAX),
         ("shards held", len(view.held), shard_runner.HELD_MAX),
         ("results", view.results, sink.RESULTS_MAX),
     )

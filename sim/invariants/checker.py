@@ -92,7 +92,7 @@ class InvariantChecker:
             self._lives[host.index] = host.incarnation
         require(
             self._lives.get(host.index) == host.incarnation,
-            "the dead hear nothing",
+            "a crashed node receives no event",
             host.name,
             event,
         )
@@ -101,7 +101,7 @@ class InvariantChecker:
         match event:
             case FrameReceived(link=link):
                 up = (host.index, link) in self._up
-                require(up, "no frame over a closed link", host.name, link)
+                require(up, "no frame arrives over a closed link", host.name, link)
                 self._message = _decoded(event.frame)
             case LinkUp(link=link):
                 key = (host.index, link)
@@ -143,7 +143,9 @@ class InvariantChecker:
         """Check that a frame departed during its contact, and did not travel faster than light."""
         due = ride.depart + path.light_time(ride.depart)
         require(ride.arrive >= due, "nothing is faster than light", ride, due)
-        require(path.open_at(ride.depart), "nothing departs after the contact", ride, path.finish)
+        require(
+            path.open_at(ride.depart), "no frame departs outside its contact", ride, path.finish
+        )
 
     def on_killed(self, host: Host) -> None:
         """Forget the links of a node that has crashed, and notify all invariants of the crash."""

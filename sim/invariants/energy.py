@@ -110,7 +110,7 @@ class EnergyConservation(Invariant):
         require(abs(missing) <= scale, "energy is conserved", host.name, missing, state)
         if state.at == battery.at:
             honest = state.charge_j <= battery.charge_j + slack
-            require(honest, "no node believes in more than it has", host.name, state, battery)
+            require(honest, "no node overestimates its battery charge", host.name, state, battery)
 
     def on_killed(self, host: Host) -> None:
         """Remove the load of a crashed node's shards, but keep the charge of its battery."""

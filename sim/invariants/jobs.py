@@ -82,7 +82,9 @@ class JobDurability(Invariant):
                 require(row is not None, "an accepted job is on disk", job)
             case "completed" | "failed" | "cancelled":
                 status = job_rows.decode(row).status if row is not None else None
-                require(status is JobStatus(report.what), "a job's end is on disk", job, status)
+                require(
+                    status is JobStatus(report.what), "a job's final status is on disk", job, status
+                )
             case "delivered":
                 assert shard is not None
                 kept = self._shard(host, job, shard)
@@ -97,7 +99,7 @@ class JobDurability(Invariant):
                 require(kept_result is not None, "a stored result is on disk", job, shard)
                 assert kept_result is not None
                 whole = host.blobs.size(result_rows.decode(kept_result).output) is not None
-                require(whole, "a stored result is whole", job, shard)
+                require(whole, "a stored result has its blob", job, shard)
 
     def _offered(self, host: Host, job: JobId, shard: int) -> None:
         """Check that a lease epoch is offered only once, and only after it is on disk.
@@ -110,7 +112,7 @@ class JobDurability(Invariant):
         last, offers = self._offered_at.get(key, (0, 0))
         if "jobs" not in host.waived:
             risen = epoch >= last and epoch > offers
-            require(risen, "every offer is of a new epoch, on disk", job, shard, epoch)
+            require(risen, "every offer has a new, persisted lease epoch", job, shard, epoch)
         self._offered_at[key] = (epoch, offers + 1)
 
     @staticmethod
@@ -164,7 +166,12 @@ class LeaseSafety(Invariant):
                 self._held(name, index, row)
             status = self._status.get(key, JobStatus.RUNNING)
             ended = status is not JobStatus.RUNNING
-            require(not ended or job.row.status is status, "an ended job stays so", name, status)
+            require(
+                not ended or job.row.status is status,
+                "a job's final status never changes",
+                name,
+                status,
+            )
             self._shards[key] = list(job.shards)
             self._status[key] = job.row.status
 
@@ -173,7 +180,7 @@ class LeaseSafety(Invariant):
         if row.holder is None or row.phase not in (Phase.HELD, Phase.FINISHED):
             return
         taken = (row.holder, (name, index, row.epoch)) in self._taken
-        require(taken, "a lease is with whom it is said to be", name, index, row)
+        require(taken, "the recorded holder has accepted the lease", name, index, row)
 
     def on_effect(self, host: Host, effect: Effect) -> None:
         match effect:
@@ -199,12 +206,12 @@ def _check_move(host: Host, name: JobId, was: ShardRow, row: ShardRow) -> None:
     if was is row:
         return
     about = (host.name, name, was, row)
-    require(row.epoch >= was.epoch, "a lease's epoch never falls", *about)
+    require(row.epoch >= was.epoch, "a lease's epoch never decreases", *about)
     if was.phase is Phase.DELIVERED:
-        require(row.phase is Phase.DELIVERED, "a delivered shard stays so", *about)
+        require(row.phase is Phase.DELIVERED, "a delivered shard stays delivered", *about)
     if row.epoch == was.epoch:
         forward = RANK[row.phase] >= RANK[was.phase] or row.phase is Phase.WAITING
-        require(forward, "a shard moves along legal edges", *about)
+        require(forward, "a shard makes only legal phase transitions", *about)
         same = row.holder in (was.holder, None) or (was.holder is None and was.epoch == 0)
         require(same, "one epoch has one holder", *about)
 
@@ -231,7 +238,7 @@ class CheckpointOwnership(Invariant):
     def on_effect(self, host: Host, effect: Effect) -> None:
         if isinstance(effect, RunShard) and effect.state is not None:
             own = effect.run.rpartition("/")[0] in self._saved.get(effect.state, ())
-            require(own, "a shard goes on from what it has saved itself", host.name, effect.run)
+            require(own, "a shard resumes only from its own checkpoint", host.name, effect.run)
             self.reached["a shard went on from what it had saved"] += 1
 
 
@@ -290,7 +297,7 @@ class StageInputs(Invariant):
             given = holding.offer.inputs
             self.reached["a shard was fed by others"] += any(due)
             right = any(given[len(given) - len(one) :] == one for one in due)
-            require(right, "a shard takes what the lease that counts made", lease, given)
+            require(right, "a shard's inputs come from the valid lease", lease, given)
 
     def _offered(self, host: Host, job: ActiveJob) -> None:
         for index, row in enumerate(job.shards):
@@ -329,7 +336,7 @@ class StageInputs(Invariant):
         takes = job.spec_of(index).takes
         others = [] if takes else [i for i in job.gangs.get(index, ()) if i != index]
         missing = [i for i in others if job.shards[i].phase in (Phase.WAITING, Phase.OFFERED)]
-        require(not missing, "a pipeline begins when it has all its nodes", job.name, missing)
+        require(not missing, "a pipeline starts only when fully placed", job.name, missing)
         return self._takes(job, index)
 
     def _takes(self, job: ActiveJob, index: int) -> tuple[Input, ...]:
@@ -340,13 +347,19 @@ class StageInputs(Invariant):
         produced it.
         """
         number = job.producer_of(taken)
-        require(number is not None, "a shard starts when what it takes is there", job.name, index)
+        require(number is not None, "a shard starts only when its inputs exist", job.name, index)
         assert number is not None
         made = job.shards[number]
         assert made.holder is not None and made.output is not None
         run = self._runs.get((made.holder, (job.name, number, made.epoch)), "")
         there = self._made.get((made.holder, run))
-        require(there == made.output, "what is taken is what was made", job.name, index, made)
+        require(
+            there == made.output,
+            "a shard's input matches its producer's output",
+            job.name,
+            index,
+            made,
+        )
         return Input(made.output, made.holder)
 
     def on_effect(self, host: Host, effect: Effect) -> None:
@@ -354,7 +367,7 @@ class StageInputs(Invariant):
             there = all(host.blobs.size(cid) is not None for cid in effect.cids)
             require(
                 there or "disk" in host.waived,
-                "a shard starts with all it works on",
+                "a shard starts only when its blobs are stored locally",
                 host.name,
                 effect.run,
             )

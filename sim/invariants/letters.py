@@ -44,14 +44,14 @@ class LetterDelivery(Invariant):
         match effect:
             case LetterKept(letter=letter):
                 kept = LETTER_ROW + letter in host.rows
-                require(kept, "a letter that is kept is on disk", host.name, letter)
+                require(kept, "a letter reported as stored is on disk", host.name, letter)
             case LetterArrived(number=number):
                 self._arrived(host, number)
 
     def _arrived(self, host: Host, number: int) -> None:
         assert host.node is not None
         row = f"{MAIL_ROW}{number:012x}" in host.rows
-        require(row, "a letter that may be read is on disk", host.name, number)
+        require(row, "a letter reported as arrived is on disk", host.name, number)
         found = host.node.letters.mailbox.find(number)
         if found is None or "custody" in host.waived:
             return  # already read, or possibly a duplicate after a database rollback
@@ -63,5 +63,5 @@ class LetterDelivery(Invariant):
         stream = (host.index, found.source, found.letter.stream)
         of = found.letter.number
         rises = of > self._last.get(stream, 0)
-        require(rises, "a stream is read in its order", host.name, *stream, of)
+        require(rises, "the letters of a stream are read in order", host.name, *stream, of)
         self._last[stream] = of

@@ -43,7 +43,11 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder) -> None:
         Violation: For the first property that does not hold.
     """
     for host in simulator.hosts.values():
-        require(host.node is not None or host.incarnation == 0, "everyone is back", host.name)
+        require(
+            host.node is not None or host.incarnation == 0,
+            "every crashed node has restarted",
+            host.name,
+        )
     living = [host for host in simulator.hosts.values() if host.node is not None]
     graph = _links(simulator, living)
     for component in sorted(nx.strongly_connected_components(graph), key=min):
@@ -56,7 +60,7 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder) -> None:
         check_running_sums(host)
         _check_recoverable(simulator, host)
     counts = count_packets(recorder, simulator.hosts.values())
-    require(counts["held"] == 0, "no packet is held for ever", counts)
+    require(counts["held"] == 0, "no packet is held forever", counts)
     for name, letter in recorder.letters.items():
         if name in recorder.kept_letters:
             _delivered(simulator, name, letter)
@@ -99,7 +103,7 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
         for wanted in sorted(_node(host).neighbours.standing_links()):
             if wanted in by_id:
                 there = graph.has_edge(host.name, by_id[wanted].name)
-                require(there, "a standing link comes back", host.name, by_id[wanted].name)
+                require(there, "a standing link is re-established", host.name, by_id[wanted].name)
     plan = simulator.plan
     now = simulator.now
     if plan is not None:
@@ -155,23 +159,30 @@ def _members(hosts: list[Host], lately: Instant) -> None:
             if statement.issued_at < lately and not isinstance(statement.body, Beacon):
                 number = (statement.author, kind_of(statement.body), statement.sequence)
                 same = spoken.setdefault(number, statement) == statement
-                require(same, "all hold the same under one number", host.name, *number)
+                require(
+                    same,
+                    "all nodes hold the same statement for a sequence number",
+                    host.name,
+                    *number,
+                )
     for host in hosts:
         members = _node(host).router.members
         for other in hosts:
             known = members.get(other.id)
-            require(known is not None, "everyone knows everyone", host.name, other.name)
+            require(
+                known is not None, "every node knows all reachable nodes", host.name, other.name
+            )
             assert known is not None
             same = known.presence == other.presence
-            require(same, "everyone is known as they are", host.name, other.name, known.presence)
-            verdict = _node(host).membership.verdict(other.id)
             require(
-                verdict is None, "nobody who is there is doubted", host.name, other.name, verdict
+                same, "every node's presence is up to date", host.name, other.name, known.presence
             )
+            verdict = _node(host).membership.verdict(other.id)
+            require(verdict is None, "no live node is suspected", host.name, other.name, verdict)
         held = {(s.author, type(s.body).__name__): s.sequence for s in _node(host).gossip.view()}
         for key, sequence in newest.items():
             level = held.get(key, 0) == sequence
-            require(level, "gossip is level", host.name, *key, held.get(key), sequence)
+            require(level, "gossip has converged", host.name, *key, held.get(key), sequence)
 
 
 def _routes(simulator: Simulator, graph: nx.DiGraph, name: str, names: list[str]) -> None:
@@ -188,7 +199,7 @@ def _routes(simulator: Simulator, graph: nx.DiGraph, name: str, names: list[str]
         if target not in best or target == name:
             continue
         way = _node(source).router.predict(source.id, to, simulator.now)
-        require(way is not None, "there is a route to everyone", name, target)
+        require(way is not None, "every reachable node has a route", name, target)
         assert way is not None
         excess = way.arrive - simulator.now - best[target]
         near = excess <= MICROSECOND * len(names)
@@ -212,7 +223,7 @@ def _walk(simulator: Simulator, host: Host, to: NodeId, hops_max: int) -> None:
         router = _node(host).router
         router.forget_searches()
         hop = router.next_hop(to, at)
-        require(hop is not None, "the next hop knows the way too", *met)
+        require(hop is not None, "every hop has a route to the destination", *met)
         assert hop is not None
         there = simulator.host_of(hop.node)
         assert there is not None
@@ -231,9 +242,9 @@ def _check_drained(simulator: Simulator, host: Host) -> None:
     """Check that a node has no packets, letters, fetches, services, shards or pins left over."""
     node = _node(host)
     held = node.forwarder.view()
-    require(not held, "nothing is in custody", host.name, held[:1])
+    require(not held, "no packet remains in custody", host.name, held[:1])
     letters = node.letters.outbox.view()
-    require(not letters, "no letter is sent for ever", host.name, letters[:1])
+    require(not letters, "no letter is retried forever", host.name, letters[:1])
     # A database rollback forgets letters that were acknowledged, so it leaves gaps in streams.
     rolled_back = {one.id for one in simulator.hosts.values() if "custody" in one.waived}
     early = [
@@ -241,15 +252,15 @@ def _check_drained(simulator: Simulator, host: Host) -> None:
         for kept in node.letters.mailbox.out_of_order()
         if not {host.id, kept.source} & rolled_back
     ]
-    require(not early, "no letter waits for ever for its turn", host.name, early[:1])
-    require(not node.blobs.view(), "no fetch goes on for ever", host.name, node.blobs.view())
+    require(not early, "no out-of-order letter waits forever", host.name, early[:1])
+    require(not node.blobs.view(), "no fetch runs forever", host.name, node.blobs.view())
     # A rollback also loses a service's latest state, and the older state has been released.
     going = [service.name for service in node.services.view() if not service.row.stopped]
     require(
-        not going or "results" in host.waived, "a service takes all its turns", host.name, going
+        not going or "results" in host.waived, "a service completes all its turns", host.name, going
     )
     shards = node.scheduler.runner.view()
-    require(not shards, "no shard is held for ever", host.name, shards[:1])
+    require(not shards, "no shard is held forever", host.name, shards[:1])
     rows = [
         row.output for results in node.scheduler.sink.view().values() for row in results.values()
     ]
@@ -260,8 +271,8 @@ def _check_drained(simulator: Simulator, host: Host) -> None:
         rows += () if service.row.stopped else service.row.spec.cids
     for cid, wants in sorted(node.blobs.pins.counts.items()):
         counted = wants == rows.count(cid)
-        require(counted, "a blob is kept for a result, or let go", host.name, cid, wants)
-    require(not node.scheduler.view().results_awaited, "no result is awaited for ever", host.name)
+        require(counted, "a blob's pin count matches its references", host.name, cid, wants)
+    require(not node.scheduler.view().results_awaited, "no result is awaited forever", host.name)
 
 
 def _delivered(simulator: Simulator, name: PacketId, letter: LetterOutcome) -> None:
@@ -273,7 +284,7 @@ def _delivered(simulator: Simulator, name: PacketId, letter: LetterOutcome) -> N
     there = _node(receiver).letters.mailbox.knows(sender.id, name)
     # The state stays "sending" if the sender crashed between deleting the row and reporting.
     reported = letter.state in ("ok", "sending")
-    require(there and reported, "a letter that was kept arrives", letter, there)
+    require(there and reported, "a stored letter is delivered", letter, there)
 
 
 def _check_recoverable(simulator: Simulator, host: Host) -> None:
@@ -285,7 +296,7 @@ def _check_recoverable(simulator: Simulator, host: Host) -> None:
     keys = host.sign, modelled_verifier(), host.authenticate
     fresh = Node(host.config, random_stream(0, "fresh"), *keys)
     fresh.handle(Started(tuple(sorted(host.rows.items()))), simulator.now)
-    about = "a restarted node knows what it knew"
+    about = "a restarted node recovers its state"
     require(fresh.scheduler.sink.view() == node.scheduler.sink.view(), about, host.name, "results")
     wanted = [each.neighbours.standing_links() for each in (fresh, node)]
     require(wanted[0] == wanted[1], about, host.name, "links")
@@ -336,7 +347,7 @@ def _done(simulator: Simulator, view: JobView | None, log: JobLog, falsified: bo
         if shard.index in taken or shard.index in unchecked:
             continue
         right = shard.row.output == expected
-        require(right, "a result is what its inputs give", name, shard)
+        require(right, "a result is correct for its inputs", name, shard)
         if "results" in sink.waived:
             continue
         kept = results.get(shard.index)
@@ -344,7 +355,7 @@ def _done(simulator: Simulator, view: JobView | None, log: JobLog, falsified: bo
         assert kept is not None
         require(kept.output == expected, "one shard has one result", name, shard.index)
         whole = sink.blobs.get(kept.output) is not None
-        require(whole, "every result is whole at its sink", name, shard.index)
+        require(whole, "every result's blob is stored at its sink", name, shard.index)
 
 
 def _unchecked(view: JobView) -> set[int]:

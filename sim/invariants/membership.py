@@ -103,9 +103,11 @@ class DetectorAccuracy(Invariant):
         if node in self._down or host.clock is not None or judges & self._liars:
             return
         lately = local_time - self._trouble.get(node, -LATELY_NS) < LATELY_NS
-        require(lately, "nobody is gone for a gap of the plan", host.name, node)
+        require(
+            lately, "no node is declared dead because of a planned contact gap", host.name, node
+        )
         reachable = node in self._reachable_from(host.id, local_time)
-        require(not reachable, "nobody is gone to whom a way leads", host.name, node)
+        require(not reachable, "no reachable node is declared dead", host.name, node)
 
     def _reachable_from(self, node: NodeId, local_time: Instant) -> set[NodeId]:
         """Return the nodes reachable from `node` over links that have been up for over `OLD_NS`."""

@@ -70,7 +70,12 @@ class ForwardingRules(Invariant):
         self, host: Host, sent: SendFrame, message: LinkMessage, local_time: Instant
     ) -> None:
         urgent = message.priority if isinstance(message, Packet) else Priority.CONTROL
-        require(sent.priority == urgent, "a frame goes as urgent as it is", host.name, message)
+        require(
+            sent.priority == urgent,
+            "a frame is sent with its message's priority",
+            host.name,
+            message,
+        )
         match message:
             case Packet():
                 first = self._urgent.setdefault(message.id, urgent)
@@ -90,17 +95,29 @@ class ForwardingRules(Invariant):
     def _forwarded(self, host: Host, link: LinkId, packet: Packet, local_time: Instant) -> None:
         hops = len(packet.hops)
         require(
-            packet.expires_at > local_time, "what has expired is not sent on", host.name, packet.id
+            packet.expires_at > local_time, "no expired packet is forwarded", host.name, packet.id
         )
-        require(packet.hops[-1].node == host.id, "a packet's last hop is who sends it", packet.id)
+        require(
+            packet.hops[-1].node == host.id, "a packet lists its sender as the last hop", packet.id
+        )
         behind = self._came.get((host.index, packet.id), set())
         mine = packet.source == host.id and hops == 1
-        require(mine or hops - 1 in behind, "a hop is counted at every hop", host.name, packet.id)
-        require(hops <= min(packet.hop_limit, HOP_LIMIT_MAX) + 1, "hops end", packet.id, hops)
+        require(
+            mine or hops - 1 in behind,
+            "each hop increases the hop count by one",
+            host.name,
+            packet.id,
+        )
+        require(
+            hops <= min(packet.hop_limit, HOP_LIMIT_MAX) + 1,
+            "a packet stays within its hop limit",
+            packet.id,
+            hops,
+        )
         there = host.links.get(link)
         if there is not None and host.clock is None and host.backlog is None:
             require(
-                there.channel.open_at(local_time), "no packet is sent at a contact's end", packet.id
+                there.channel.open_at(local_time), "no packet is sent outside a contact", packet.id
             )
             key = (host.index, packet.destination, packet.id, hops)
             self.reached["a packet was sent again"] += key in self._sent
@@ -113,7 +130,7 @@ class ForwardingRules(Invariant):
         """
         assert host.node is not None
         seen = packet in self._forged or (packet, hop) in host.node.forwarder.tables().seen
-        require(seen, "who accepts a packet remembers it", host.name, packet, hop)
+        require(seen, "a node records every packet that it accepts", host.name, packet, hop)
 
 
 class CustodyConservation(Invariant):
@@ -167,7 +184,9 @@ class CustodyConservation(Invariant):
             del before[key]
             self._custodians[key[0]] -= 1
             safe = self._custodians[key[0]] > 0 or self._is_settled(key[0])
-            require(safe, "custody is held until the end", host.name, key, event)
+            require(
+                safe, "a packet stays in custody until delivered or dropped", host.name, key, event
+            )
 
     def _taken(self, packet: Packet) -> None:
         if packet.durable:
@@ -265,7 +284,13 @@ class SourceAuthenticity(Invariant):
         if hash(covered(packet)) not in self._sent:
             self.reached["a packet in the name of another was refused"] += 1
             acted = packet.id in host.node.forwarder.tables().delivered
-            require(not acted, "nobody acts on a forged source", host.name, packet.id, packet.port)
+            require(
+                not acted,
+                "no packet with a forged source is delivered",
+                host.name,
+                packet.id,
+                packet.port,
+            )
 
 
 def check_packet_conservation(recorder: OutcomeRecorder, held: Set[PacketId]) -> dict[str, int]:

@@ -62,7 +62,7 @@ class RecordMonotonicity(Invariant):
                 continue
             number = said.sequence
             reserved = number <= promised
-            require(reserved, "a number is reserved on disk before it is used", host.name, number)
+            require(reserved, "a sequence number is reserved on disk before use", host.name, number)
             same = (
                 self._statements.setdefault((host.id, number), record.statement) == record.statement
             )
@@ -96,16 +96,20 @@ class RecordMonotonicity(Invariant):
             place = (host.index, host.incarnation, said.tag)
             last = self._seen.get(place, 0)
             risen = sequence >= last or statement.author in self._forgiven
-            require(risen, "a table's sequence never falls", host.name, said.key, sequence)
+            require(
+                risen, "a stored sequence number never decreases", host.name, said.key, sequence
+            )
             self._seen[place] = sequence
             if sequence != last:
                 proof = entry.record
                 genuine = self.verifier(
                     entry.statement.author, RECORD_DOMAIN + proof.statement, proof.signature
                 )
-                require(genuine, "nothing is believed that is not signed", host.name, said.key)
+                require(
+                    genuine, "every stored statement has a valid signature", host.name, said.key
+                )
                 ahead = entry.statement.issued_at > local_time + 61_000_000_000
-                require(not ahead, "nothing is believed that comes from the future", said.key)
+                require(not ahead, "no future-dated statement is stored", said.key)
 
 
 class RecordAuthorization(Invariant):
@@ -133,11 +137,11 @@ class RecordAuthorization(Invariant):
                 if host.node.neighbours.ready_link(node) is not None:
                     certificate = self._certificate(host, node, sealed)
                     holds = certificate is not None and _holds(certificate, local_time)
-                    require(holds, "a neighbour's certificate holds", host.name, node)
+                    require(holds, "a neighbour's certificate is valid", host.name, node)
         for effect in effects:
             if isinstance(effect, ElementsReceived):
                 orbit = effect.orbit
-                require(_possible(orbit), "no elements are taken that no orbit has", orbit.name)
+                require(_possible(orbit), "impossible orbital elements are rejected", orbit.name)
 
     def _check_statement(
         self, host: Host, tag: int, statement: Statement, local_time: Instant
@@ -151,7 +155,7 @@ class RecordAuthorization(Invariant):
         if not refused and held is not None and held.statement == statement:
             allowed = self._allowed(host, statement, local_time)
             author = statement.author
-            require(allowed, "nothing is held of who may not say it", host.name, author, tag)
+            require(allowed, "no unauthorised statement is stored", host.name, author, tag)
 
     def _allowed(self, host: Host, statement: Statement, local_time: Instant) -> bool:
         author = NodeId(statement.author)

@@ -59,6 +59,6 @@ class ReplicationSafety(Invariant):
         known = self._settled.setdefault(name, {})
         for key, (since, value) in known.items():
             kept = since > held or register.rows.get(key) == value
-            require(kept, "what most guardians settled stays so", host.name, name, key, held)
+            require(kept, "a committed row never changes", host.name, name, key, held)
         for key, value in register.rows.items():
             known.setdefault(key, (held, value))

@@ -52,14 +52,18 @@ class ServiceContinuity(Invariant):
         self.reached["a service was handed over"] += row.node not in (before.node, None)
         require(row.turn - before.turn in (0, 1), "a service takes one turn at a time", name, row)
         if row.turn == before.turn:
-            require(row.state == before.state, "a state stays until the next", name, row)
+            require(
+                row.state == before.state, "a service's state changes only with a turn", name, row
+            )
             return
         assert host.node is not None and row.maker is not None
         view = host.node.scheduler.coordinator.find(row.maker)
-        require(view is not None, "a state was made by a job", name, row)
+        require(view is not None, "a service's state was produced by a job", name, row)
         assert view is not None
         given = view.row.spec.shards[0].input
-        require(given == before.state, "a state is made from the one before", name, row)
+        require(
+            given == before.state, "a service's state derives from the previous state", name, row
+        )
 
     def on_effect(self, host: Host, effect: Effect) -> None:
         if not isinstance(effect, Note) or effect.code != "service-answered":
@@ -68,7 +72,7 @@ class ServiceContinuity(Invariant):
         turn = int(effect.fields["turn"])
         row = service_rows.decode(host.rows[SERVICE_ROW + name])
         key = (host.index, name, row.begun_at)
-        require(row.turn >= turn, "an answer is on disk", name, turn, row)
+        require(row.turn >= turn, "a service's reported answer is on disk", name, turn, row)
         fresh = turn >= self._answered.get(key, 0) or "jobs" in host.waived
         require(fresh, "the state of a service never goes back", name, turn)
         self._answered[key] = turn

@@ -93,11 +93,11 @@ async def test_an_incomplete_frame_ends_the_connection(
 ) -> None:
     """The library closes a connection only on TooSlowError; other errors just end a stream."""
     writer, reader = pair
-    with pytest.raises(trio.TooSlowError, match="at most"):
+    with pytest.raises(trio.TooSlowError, match="exceeds"):
         await reader.read_body(FRAME_BYTES_MAX + 1)
     writer._noise.encrypt(b"a message that is lost on the way")
     await writer.write(b"cannot be read without it")
-    with pytest.raises(trio.TooSlowError, match="whole"):
+    with pytest.raises(trio.TooSlowError, match="arrived incomplete"):
         await reader.read_body(100)
 
 

@@ -33,7 +33,7 @@ def test_each_candidate_of_a_shard_is_listed_with_its_reason(mesh: Homes, tmp_pa
     others = {row["name"]: row["why"] for row in explanation["others"]}
     assert others["bob"] == "it does not run work of kind 'command'"
     text = meshd("job", "explain", "placed", home=home)
-    assert "chosen: the result is there first" in text.out
+    assert "chosen: its result arrives first" in text.out
     assert "bob: it does not run work of kind 'command'" in text.err
     missing = meshd("job", "explain", "placed", "--shard", "9", home=home)
     assert (missing.code, "[unknown-shard]" in missing.err) == (4, True)

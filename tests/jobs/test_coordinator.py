@@ -342,14 +342,14 @@ def test_a_returned_shard_has_another_reason_than_a_declined_one() -> None:
     assert placement is not None
     assert {choice.node: choice.why for choice in placement[1]}[
         B
-    ] == "took it, and gave it back: low-charge"
+    ] == "accepted, then returned: low-charge"
 
 
 def test_shard_that_failed_at_a_node_goes_to_another_first() -> None:
     harness = CoordinatorHarness()
     harness.submit()
     assert offers(harness.coordinator.on_message(B, finished(code="crashed"), T0)) == [(C, 0, 2)]
-    assert harness.coordinator.store.jobs[J].watches[0].reasons[B] == "failed it: crashed"
+    assert harness.coordinator.store.jobs[J].watches[0].reasons[B] == "run failed: crashed"
 
 
 def test_offer_that_cannot_arrive_goes_to_another_node_at_once() -> None:

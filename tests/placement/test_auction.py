@@ -149,7 +149,7 @@ def test_a_declining_node_gets_no_work_and_the_auction_ends_without_waiting() ->
     assert auction.nodes[0] not in {node for node, _ in probes}
     reasons = {choice.node: choice.why for choice in rank_candidates(auction, 0)}
     assert {reasons[node] for node, _ in probes} == {"declined: queue-full"}
-    assert reasons[auction.nodes[0]] == "the result is there first"
+    assert reasons[auction.nodes[0]] == "its result arrives first"
 
 
 def test_schedulers_with_the_same_knowledge_probe_different_nodes() -> None:
@@ -202,7 +202,7 @@ def test_a_second_shard_of_a_job_goes_where_it_ends_first() -> None:
     assert first.nodes == {0: "near"}
     assert SECOND < first.ends_at[0] < SECOND + 10 * MILLISECOND
     assert [choice.why for choice in rank_candidates(first, 0)] == [
-        "the result is there first",
+        "its result arrives first",
         "799 ms slower",
     ]
     auctions.on_bid(late.node, bid_of(probes[late.node], 1_500 * MILLISECOND), 4 * MILLISECOND)
@@ -232,4 +232,4 @@ def test_a_short_shard_leaves_the_fast_node_to_a_long_one(queue_ns: int, short: 
         return
     first, *others = rank_candidates(next(auction for auction in results if 0 in auction.nodes), 0)
     assert (first.node, first.why) == (nodes[0], IN_TIME)
-    assert "1500 ms quicker, and left to a shard that needs it" in {choice.why for choice in others}
+    assert "1500 ms faster, but left for a more urgent shard" in {choice.why for choice in others}

@@ -37,7 +37,7 @@ def test_a_site_without_a_daemon_does_not_relay(diamond: ContactPlan) -> None:
     assert path(without_failures(diamond, Overlay(absent=frozenset({1})), 0), 0) == (0, 2, 3)
     isolated = without_failures(diamond, Overlay(absent=frozenset({1, 2, 77})), 0)
     assert path(isolated, 0) is None
-    assert "crosses a node that is away" in why_no_route(isolated, 0, 3, 0)
+    assert "crosses a node or link that is down" in why_no_route(isolated, 0, 3, 0)
 
 
 def test_a_failed_link_is_avoided_until_its_contact_ends(diamond: ContactPlan) -> None:

@@ -130,7 +130,10 @@ async def test_a_client_is_told_of_its_quota_and_of_bad_frames(tmp_path: Path) -
             await in_thread(lambda: list(mesh.infer("digit", frames)))
         with pytest.raises(ZeroDivisionError):
             await in_thread(lambda: list(mesh.infer("digits", (IMAGES[1 // n] for n in (1, 0)))))
-        for wrong, why in (({}, "served already"), ({"name": "x", "over": ["Paris"]}, "no sky")):
+        for wrong, why in (
+            ({}, "served already"),
+            ({"name": "x", "over": ["Paris"]}, "needs a daemon with a constellation"),
+        ):
             fields = {"name": "Digits", "kind": "onnx", "parts": [], "memory_mb": 1} | wrong
             with pytest.raises(MeshError, match=why):
                 station.api.models.check_serving(ServeRequest(**fields))

@@ -74,7 +74,7 @@ def test_a_link_id_is_used_once(checkers: InvariantChecker, host: Host):
 
 def test_the_dead_hear_nothing(checkers: InvariantChecker, host: Host):
     checkers.on_killed(host)
-    with pytest.raises(Violation, match="dead"):
+    with pytest.raises(Violation, match="a crashed node receives no event"):
         checkers.before_event(host, TimerFired(), START)
 
 
@@ -86,7 +86,7 @@ def test_nothing_is_faster_than_light(checkers: InvariantChecker):
 
 
 def test_nothing_departs_after_the_contact(checkers: InvariantChecker):
-    with pytest.raises(Violation, match="departs after"):
+    with pytest.raises(Violation, match="departs outside its contact"):
         checkers.on_frame_arrived(
             LinkChannel(lambda at: LIGHT, 1e9, START), Transmission(START, START + LIGHT)
         )

@@ -142,10 +142,8 @@ class ClientRequests:
         except StreamLost:
             raise
         except trio.TooSlowError:
-            limits_text = (
-                f"a frame within {limits.frame_s:g} s, all of it within {limits.request_s:g} s"
-            )
-            return Failure("time-out", f"a request must go on: {limits_text}")
+            limits_text = f"{limits.frame_s:g} s for each frame and {limits.request_s:g} s in total"
+            return Failure("time-out", f"the request timed out; the limits are {limits_text}")
         except MeshError as error:
             return Failure(error.code, error.message[:TEXT_MAX])
         except Exception as error:  # noqa: BLE001 - a bug: it is logged, and the daemon continues
@@ -159,11 +157,11 @@ class ClientRequests:
         """Count a request as running during the block, or raise "busy" if a limit is reached."""
         limits = self._limits
         if self._running[peer] >= limits.requests_per_peer_max:
-            raise MeshError("busy", f"{limits.requests_per_peer_max} requests of yours are open")
-        if self._running.total() >= limits.requests_max:
             raise MeshError(
-                "busy", f"{limits.requests_max} requests are open here; ask again later"
+                "busy", f"you already have {limits.requests_per_peer_max} open requests"
             )
+        if self._running.total() >= limits.requests_max:
+            raise MeshError("busy", f"{limits.requests_max} requests are in progress; retry later")
         self._running[peer] += 1
         try:
             yield
@@ -188,7 +186,7 @@ class ClientRequests:
 
     async def _put(self, exchange: _Exchange, caller: ClientIdentity, first: Chunk) -> None:
         if self._puts >= self._limits.puts_max:
-            raise MeshError("busy", f"{self._puts} blobs are being put; ask again later")
+            raise MeshError("busy", f"{self._puts} uploads are in progress; retry later")
         self._puts += 1
         try:
             async with aclosing(_read_chunks(first, exchange)) as data:
@@ -272,4 +270,4 @@ async def _read_chunks(first: Chunk, exchange: _Exchange) -> AsyncGenerator[byte
 
 def _unexpected(message: object) -> ProtocolError:
     name = type(message).__name__
-    return ProtocolError("bad-message", f"no request, nor a part of one: {name}")
+    return ProtocolError("bad-message", f"unexpected message type: {name}")

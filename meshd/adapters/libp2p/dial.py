@@ -173,7 +173,7 @@ async def hang_up(connection: Connection, *, within_s: float) -> None:
 
 _FAILURES: tuple[tuple[type[BaseException], str, str], ...] = (
     (MeshError, "", ""),
-    (PeerIDMismatchesPubkey, "id-mismatch", "another node answers there"),
+    (PeerIDMismatchesPubkey, "id-mismatch", "a different node answered at that address"),
     (ConnectionRefusedError, "dial-refused", "nothing listens there"),
     (TimeoutError, "dial-timeout", "no answer"),
     (trio.TooSlowError, "dial-timeout", "no answer in time"),
@@ -200,14 +200,14 @@ def _failure(error: BaseException) -> tuple[str, str]:
     if SecurityUpgradeFailure in kinds:
         if any("not supported" in str(cause) for cause in causes):
             return "noise-failed", "it does not speak Noise"
-        return "dial-closed", "it hung up, or does not speak libp2p"
+        return "dial-closed", "the peer disconnected, or does not speak libp2p"
     if MultiselectClientError in kinds and "not supported" in str(error):
         # The library has no exception type for an unsupported protocol, so match on the text.
         return "protocol-unsupported", "it is a libp2p node, but does not speak meshd"
     if OpenConnectionError in kinds:
         return "dial-unreachable", _last_message(causes)
     if MultiselectClientError in kinds:
-        return "dial-closed", "it hung up while the link was agreed"
+        return "dial-closed", "the peer disconnected during protocol negotiation"
     return "dial-failed", _last_message(causes)
 
 

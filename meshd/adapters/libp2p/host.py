@@ -138,7 +138,7 @@ class _Buffer(bytearray):
         if exceeds_window or self._all_buffers.unread_bytes > UNREAD_PER_PEER_MAX:
             self.clear()
             # This is the only exception that makes the library close the connection.
-            raise trio.TooSlowError("more was sent on a stream than its window")
+            raise trio.TooSlowError("the peer exceeded a stream's receive window")
 
 
 class _Listener(IListener):

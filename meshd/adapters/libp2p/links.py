@@ -348,7 +348,7 @@ class Libp2pLinks:
         """
         limits = self.limits
         failures = list[MeshError]()
-        full = MeshError("too-many-links", f"as many links are up as may be, or to {node}")
+        full = MeshError("too-many-links", f"the link limit, in total or to {node}, is reached")
         started_at = trio.current_time()
         await self._emulate_handshake(node)
         for address in addresses:

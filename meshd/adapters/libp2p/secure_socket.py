@@ -180,14 +180,14 @@ class NoiseConnection:
                 connection instead of one stream.
         """
         if length > FRAME_BYTES_MAX:
-            raise trio.TooSlowError(f"a frame of {length} bytes, at most {FRAME_BYTES_MAX}")
+            raise trio.TooSlowError(f"a frame of {length} bytes exceeds {FRAME_BYTES_MAX}")
         if 0 < length <= len(self._plain):
             return await self.read(length)
         try:
             with trio.fail_after(BODY_S):
                 return await self.read(length)
         except Exception as error:
-            raise trio.TooSlowError(f"a frame did not come whole: {error!r}") from error
+            raise trio.TooSlowError(f"a frame arrived incomplete: {error!r}") from error
 
     async def _message(self) -> bytes:
         self._messages += 1

@@ -203,8 +203,10 @@ class ModelControllers:
         places = []
         for text in request.over:
             if source is None:
-                message = f"this daemon has no sky, so nothing is over {text}; leave out --over"
-                raise InputError("bad-service", message + ", or start it with --constellation")
+                message = f"--over {text} needs a daemon with a constellation; omit --over"
+                raise InputError(
+                    "bad-service", message + ", or start the daemon with --constellation"
+                )
             station = place_in(source.sky, text)
             if isinstance(station, int):
                 if station < source.sky.n_satellites:

@@ -49,7 +49,7 @@ class ModelMessenger:
         if (stream := self._stream(node)) is None:
             return
         if stream.connection.unsent_bytes > UNSENT_BYTES_MAX:
-            return stream.reset(MeshError("streams-full", "too much waits to be sent"))
+            return stream.reset(MeshError("streams-full", "the send buffer is full"))
         stream.write(delimited(SERVE.encode(message)))
 
     def send_heartbeat(self, node: NodeId) -> None:
@@ -66,7 +66,7 @@ class ModelMessenger:
         A peer opens a new stream only after losing its previous one, so the previous one is reset.
         """
         if (before := self._accepted.get(stream.node)) is not None:
-            before.reset(MeshError("stream-closed", "a newer stream has taken its place"))
+            before.reset(MeshError("stream-closed", "a newer stream has replaced it"))
         self._open[stream.node] = self._accepted[stream.node] = stream
         await self._read(stream)
 

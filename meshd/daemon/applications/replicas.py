@@ -182,12 +182,12 @@ class LoadedPart:
         if self.state != "ready" or isinstance(work, Infer) != (self._spec.kind == "onnx"):
             return reject(self._messenger, node, work, "not-loaded", "the model is not loaded here")
         if len(self._queue) >= QUEUED_MAX or self._queued_bytes + queued.size > QUEUED_BYTES_MAX:
-            return reject(self._messenger, node, work, "replica-busy", "too many requests wait")
+            return reject(self._messenger, node, work, "replica-busy", "the request queue is full")
         is_first_step = isinstance(work, Step) and not (work.stage or work.position or work.attempt)
         if (isinstance(work, Infer) or is_first_step) and (
             wait := self._quota.admit(node, queued.at)
         ):
-            message = f"this client may ask {self._spec.quota:g} times a second; again in "
+            message = f"the limit is {self._spec.quota:g} requests per second; retry in "
             return reject(
                 self._messenger, node, work, "over-quota", f"{message}{wait / SECOND:.3f} s"
             )
@@ -280,7 +280,7 @@ class LoadedPart:
         is_full = sum(cache.is_own for cache in self._caches.values()) >= ANSWERS_MAX
         cache = None if is_full and step.session not in self._caches else self._cache(step.session)
         if cache is None or len(step.route) != len(self._spec.parts):
-            message = f"a stage works on {ANSWERS_MAX} answers already"
+            message = f"this stage is already generating {ANSWERS_MAX} answers"
             return reject(self._messenger, node, step, "replica-busy", message)
         if step.position > cache.held:
             return self._messenger.send(
@@ -357,10 +357,12 @@ class ReplicaHost:
                 part.report()
         elif controller != self._context.me and not config.accepts_remote_jobs:
             self._fail(
-                controller, load, MeshError("remote-not-allowed", "it takes no work of others")
+                controller, load, MeshError("remote-not-allowed", "it does not accept remote jobs")
             )
         elif len(self._parts) >= REPLICAS_A_SLOT_MAX * config.slots:
-            message = f"it holds {len(self._parts)} replicas, {REPLICAS_A_SLOT_MAX} for each slot"
+            message = (
+                f"it holds {len(self._parts)} replicas; the limit is {REPLICAS_A_SLOT_MAX} per slot"
+            )
             self._fail(controller, load, MeshError("replicas-full", message))
         elif load.stage < len(load.spec.parts):
             part = LoadedPart(self._context, self._messenger, controller, load)

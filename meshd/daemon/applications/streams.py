@@ -176,7 +176,7 @@ class MeshStream:
             with trio.CancelScope(deadline=self.connection.next_deadline() / SECOND) as self._timer:
                 await trio.sleep(math.inf)
             if self.connection.is_silent(real_now()):
-                message = f"nothing came from the other end for {SILENCE_MAX_NS // SECOND} s"
+                message = f"no packet from the peer for {SILENCE_MAX_NS // SECOND} s"
                 self.reset(MeshError("time-out", message))
             self.flush()
 
@@ -315,7 +315,7 @@ class MeshStreams:
         """Accept the new stream that a packet opens, or reply with a `Reset` and return None."""
         final_reset = self._ended.get((node, first.stream))
         if final_reset is None and first.target is None:
-            final_reset = Reset(first.stream, "stream-closed", "the other daemon has started anew")
+            final_reset = Reset(first.stream, "stream-closed", "the other daemon has restarted")
         if final_reset is None and (error := self._limit_error(node)) is not None:
             final_reset = Reset(first.stream, error.code, error.message)
         if final_reset is not None:

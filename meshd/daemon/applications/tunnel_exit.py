@@ -126,7 +126,7 @@ class TunnelExit:
         host = "" if target.host == LOCALHOST else f"{target.host}:"
         wanted = f"{host}{target.port}{'/udp' * (target.service == 'udp')}"
         self._context.driver.report(Note("not-exposed", {"node": stream.node, "target": wanted}))
-        message = f"{self._name} does not expose {wanted} to this node; there: meshd expose "
+        message = f"{self._name} does not expose {wanted} to this node; on it, run: meshd expose "
         return MeshError("not-exposed", message + wanted)
 
     @property
@@ -180,7 +180,7 @@ async def splice(
         try:
             await copy()
         except _BROKEN:
-            raise MeshError("stream-closed", "a program has broken off its connection") from None
+            raise MeshError("stream-closed", "the program reset its connection") from None
 
     try:
         async with task_group() as tasks:

@@ -352,7 +352,7 @@ class RoutesApi:
             return there.why or f"{rule.function} finds no return route"
         if route_answer(router.plan, a, b, at, horizon=1) is None:
             return why_no_route(router.plan, a, b, at)
-        return f"every route from {name(source)} to {name(target)} crosses a node that is away"
+        return f"every route from {name(source)} to {name(target)} crosses a node that is down"
 
     async def _plan(self, start: Instant, end: Instant) -> ContactPlan:
         """Return the node's current contact plan if it covers a span, or else build one that does.
