@@ -57,7 +57,7 @@ async def test_clients_that_wait_take_no_other_place_and_free_theirs_at_once(
     crowd = [await request(a, "GET /v1/events?follow=yes") for _ in range(FOLLOWERS_MAX)]
     crowd += [await request(a, f"GET /v1/mail?port=p{n}&wait_s=170") for n in range(100)]
     await until(lambda: waiting(a) == before + len(crowd))
-    with pytest.raises(MeshError, match="128 clients wait"):
+    with pytest.raises(MeshError, match="128 requests of this kind are already waiting"):
         await run_sync(next, Client(a.home).lines("/v1/events?follow=yes"))
     await AsyncMesh(a.home).send("a", b"x", port="p99")
     assert b" 200 " in await crowd[-1].receive_some()
