@@ -17,10 +17,10 @@ PYTEST := OPENBLAS_NUM_THREADS=1 $(BIN)/python -m pytest -n 3 --dist loadfile --
 INSTALLER := PYTHON="$(PYTHON)" sh meshd/install.sh
 JS := tests/interop/node_modules/.package-lock.json
 
-.PHONY: help setup install uninstall run test test-long test-macos check bench sim lock clean swarm mutants soak long interop docs page pictures
+.PHONY: help setup install uninstall run test test-long test-extended test-macos check bench sim lock clean swarm mutants soak long interop docs page pictures
 
 help: ## List the targets
-	awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-10s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
+	awk -F ':.*## ' '/^[a-z-]+:.*## /{printf "  make %-13s %s\n", $$1, $$2}' $(firstword $(MAKEFILE_LIST))
 
 setup: $(READY) ## Create .venv with everything that requirements.lock pins
 	$(BIN)/python -m meshd.adapters.compiler
@@ -36,20 +36,23 @@ install: ## Put meshd and meshsim into PREFIX/bin (~/.local), in an environment 
 uninstall: ## Remove what make install put into PREFIX; the daemons' homes are kept
 	$(INSTALLER) uninstall "$(PREFIX)"
 
-run: setup ## The demo: a constellation of daemons, a route, a job that loses a satellite (ARGS=--open)
+run: setup ## Run the demo: a constellation of daemons and a job that loses a satellite (ARGS=--open)
 	$(BIN)/meshd demo $(ARGS)
 
-test: setup ## The tests, without the long ones (ARGS='-k custody' for some)
+test: setup ## Run the quick tests (ARGS='-k custody' selects some)
 	$(PYTEST) -m 'not long' $(ARGS)
 
-test-long: setup ## The long tests: real time, large skies, installations, the manual's commands
-	$(PYTEST) -m 'long and not alone' $(ARGS) || [ $$? = 5 ]
-	$(PYTEST) -n 0 -m alone $(ARGS) || [ $$? = 5 ] # 5: ARGS has selected none of these
+test-long: setup ## Run the long tests: real time, planted bugs, the manual's commands
+	$(PYTEST) -m 'long and not extended' $(ARGS)
 
-test-macos: setup ## make test under an imitation of macOS
+test-extended: setup ## Run the tests that CI leaves out: minutes each, or another environment
+	$(PYTEST) -m 'extended and not alone' $(ARGS) || [ $$? = 5 ]
+	$(PYTEST) -n 0 -m alone $(ARGS) || [ $$? = 5 ] # 5 means that ARGS selected none of these
+
+test-macos: setup ## Run the quick tests under an imitation of macOS
 	PYTHONPATH="$$PWD/tests/macos/imitation" $(PYTEST) -m 'not long' $(ARGS)
 
-interop: setup $(JS) ## A js-libp2p peer and daemons talk (needs node 20 and npm)
+interop: setup $(JS) ## Test daemons against a js-libp2p peer (needs node 20 and npm)
 	$(BIN)/python -m pytest tests/interop $(ARGS)
 
 $(JS): tests/interop/package-lock.json
@@ -57,14 +60,14 @@ $(JS): tests/interop/package-lock.json
 	cd tests/interop && npm ci --loglevel=error
 	touch $@
 
-check: $(READY) ## Format, lint, types, import law, and the tests of the source itself
+check: $(READY) ## Check format, lint, types, import contracts and the wording of the source
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
 	$(BIN)/mypy
 	$(BIN)/lint-imports --no-logo
 	$(BIN)/python -m pytest tests/tidy
 
-docs: setup ## Write the generated pages of docs/, and build/site: all pages, with search, offline
+docs: setup ## Write the generated pages of docs/, and build the searchable site in build/site
 	$(BIN)/python -m tests.docs
 	$(BIN)/python -m sphinx -q --fail-on-warning --keep-going -b html -d build/doctrees docs build/site
 	echo 'Open build/site/index.html'
@@ -75,22 +78,22 @@ page: ## Build the dashboard from meshd/dashboard/web (needs node 20 and npm; us
 pictures: setup ## Take the manual's pictures of the dashboard (needs Chromium or Chrome)
 	$(BIN)/python -m tests.dashboard.pictures
 
-bench: setup ## Measure what things cost (ARGS=kernel for that alone, ARGS=--write for the manual)
+bench: setup ## Run the benchmarks (ARGS=kernel selects one, ARGS=--write updates the manual)
 	$(BIN)/python -m tests.bench $(ARGS)
 
-sim: setup ## One simulated experiment: make sim SEED=7
+sim: setup ## Run one simulated experiment: make sim SEED=7
 	$(BIN)/meshsim run quickstart --seed $(SEED)
 
-swarm: setup ## Drawn meshes under drawn faults: make swarm SEEDS=500
+swarm: setup ## Simulate random meshes under random faults: make swarm SEEDS=500
 	$(BIN)/meshsim swarm --seeds $(SEEDS) --jobs 2
 
-mutants: setup ## Every planted bug must be caught by the swarm within 200 seeds
+mutants: setup ## Check that the swarm catches every planted bug within 200 seeds
 	$(BIN)/python -m tests.mutants --seeds 200
 
-soak: setup ## Real daemons under churn and kills (ARGS='--minutes 5 --kills 20' for a short form)
+soak: setup ## Run real daemons under churn and kills (ARGS='--minutes 5 --kills 20' for a short form)
 	$(BIN)/python -m tests.soak $(ARGS)
 
-long: test-long ## test-long, all bundled experiments, 5,000 seeds, the mutants, two drivers compared
+long: test-long test-extended ## Also run all bundled experiments, 5,000 seeds and the search for mutants
 	$(BIN)/python -m tests.experiments
 	MESHD_PARITY_SEEDS=50 $(BIN)/python -m pytest -n 2 tests/parity
 	$(BIN)/meshsim swarm --seeds 5000 --jobs 2
@@ -100,7 +103,7 @@ long: test-long ## test-long, all bundled experiments, 5,000 seeds, the mutants,
 PIN := UV_PYTHON_DOWNLOADS=never UV_SYSTEM_CERTS=1 $(BIN)/uv pip compile --quiet --universal \
   --generate-hashes --no-header --no-annotate --python-version 3.11 pyproject.toml
 
-lock: $(READY) ## Pin the dependencies of pyproject.toml anew, with and without the developers' tools
+lock: $(READY) ## Pin the dependencies of pyproject.toml again, with and without the developers' tools
 	$(PIN) --extra dev -o requirements.lock
 	$(PIN) --constraints requirements.lock -o install.lock
 

@@ -105,6 +105,7 @@ async def test_two_nodes_that_dial_each_other_at_once_have_two_links() -> None:
         assert sorted(up.dialled for up in a.of(LinkUp)) == [False, True]
 
 
+@pytest.mark.long
 async def test_emulated_light_time_is_never_short_and_frames_overlap() -> None:
     async with running_hosts(2, emulate=lambda node: 0.2) as (a, b):
         link, _ = await join(a, b)
@@ -183,6 +184,7 @@ async def test_a_bad_frame_ends_its_link_alone(data: bytes, code: str) -> None:
         assert not b.of(LinkDown)
 
 
+@pytest.mark.long
 async def test_kill_9_is_noticed() -> None:
     code = f"""
 import trio
@@ -254,6 +256,7 @@ async def test_a_hundred_links_leave_nothing_behind() -> None:
         assert (open_files(), tasks()) == before
 
 
+@pytest.mark.long
 async def test_links_do_not_use_up_a_hosts_inbound_slots() -> None:
     # py-libp2p's own listener keeps a slot for every connection it ever took.
     async with running_hosts(2, limits=TransportLimits(links_max=2)) as (a, b):

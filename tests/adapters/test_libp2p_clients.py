@@ -81,6 +81,7 @@ async def test_requests_and_links_share_a_host() -> None:
         assert len(a.links.peers()) == 1
 
 
+@pytest.mark.long
 async def test_a_connection_lives_while_a_client_makes_requests_on_it() -> None:
     limits = TransportLimits(negotiate_s=0.5)
     running = running_hosts(1, requests=ClientRequests(FakeService()), limits=limits)

@@ -5,6 +5,8 @@ from __future__ import annotations
 import subprocess
 import sys
 
+import pytest
+
 PROGRAM = """
 import sys
 from meshd.adapters.libp2p.slim_import import UNUSED, import_libp2p
@@ -17,6 +19,7 @@ print(requests.get.__module__)
 """A script that prints which unused packages were imported, then uses one of them."""
 
 
+@pytest.mark.long
 def test_unused_parts_are_imported_at_their_first_use() -> None:
     process = subprocess.run(
         [sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=True

@@ -39,6 +39,7 @@ async def wait_for_close(stream: trio.SocketStream) -> None:
             pass
 
 
+@pytest.mark.long
 async def test_a_daemon_keeps_serving_despite_malformed_connections() -> None:
     before = open_files()
     async with running_hosts(2, limits=TransportLimits(negotiate_s=0.6)) as (a, b):

@@ -180,6 +180,7 @@ trio.run(main)
 """A script that commits rows from four tasks, and prints each key once its commit returns."""
 
 
+@pytest.mark.long
 def test_every_acknowledged_row_survives_kill_9(path: Path) -> None:
     rng = random.Random(9)
     acknowledged: set[str] = set()

@@ -8,6 +8,7 @@ from protocols.types import SECOND
 from tests.bench.simulated_transfers import side_by_side, simulated_s
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("mbps", "light_ms", "size_mb", "share"),
     [
@@ -25,6 +26,7 @@ def test_a_blob_fills_its_paths_and_is_sent_once(
     assert world.medium.bytes_carried < 1.05 * 2 * size_mb * 10**6
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("relay", ["n1", "n3"])
 def test_the_other_paths_go_on_when_one_is_lost(relay: str) -> None:
     world = side_by_side([20, 20, 20], 10)

@@ -87,6 +87,7 @@ def test_an_unwritable_output_is_refused(daemons: Homes, tmp_path: Path) -> None
     assert meshd("blob", "ls", home=tmp_path).code == 3
 
 
+@pytest.mark.long
 def test_blob_is_fetched_over_two_hops_and_kept(mesh: Homes, tmp_path: Path) -> None:
     data = os.urandom(500_000)
     (tmp_path / "in").write_bytes(data)

@@ -64,6 +64,7 @@ def test_a_valid_file_causes_no_warning(catalog: Path) -> None:
     assert (run.code, run.err, run.json["refused"]) == (0, "", [])
 
 
+@pytest.mark.long
 def test_stale_elements_are_warned_about_with_their_cost(catalog: Path) -> None:
     command = ("links", "SAT 1", "--catalog", str(catalog), "--for", "5m", "--json")
     fresh = meshd(*command, "--from", "2026-01-01T23:00:00Z")
@@ -92,6 +93,7 @@ def test_exchanged_planes_and_satellites_are_warned_about() -> None:
     assert "warning" not in meshd(*command, "starlink-1").err
 
 
+@pytest.mark.long
 def test_several_files_and_folders_are_one_sky(catalog: Path, tmp_path: Path) -> None:
     lines = catalog.read_text().splitlines()
     folder = tmp_path / "folder"

@@ -80,6 +80,7 @@ def test_status_of_a_lone_daemon(daemons: Homes) -> None:
     assert "none: no constellation or catalog is configured" in text.out
 
 
+@pytest.mark.long
 def test_a_foreground_daemon_prints_its_address_and_stops_on_ctrl_c(tmp_path: Path) -> None:
     process = subprocess.Popen(
         [*MESHD, "up", "--home", str(tmp_path / "home")],
@@ -310,6 +311,7 @@ def test_standing_links_have_no_timeline(mesh: Homes) -> None:
     assert "no sky to predict from" in refused.err
 
 
+@pytest.mark.long
 def test_a_daemon_with_a_sky_resolves_names_of_satellites(tmp_path: Path) -> None:
     home = tmp_path / "sky"
     sky = ("--constellation", "iridium", "--stations", "London,Sydney", "--city", "London")

@@ -7,6 +7,8 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
+import pytest
+
 from tests.cli.conftest import meshd, up
 
 ODD = "n\x1b]0;x\x07\x9b2J\u202e[/b]\nfake row"
@@ -38,6 +40,7 @@ def test_a_lost_store_is_made_anew_only_on_request(tmp_path: Path) -> None:
     assert "warn  row-set-aside" in found.out and "guard/j/end" in found.out
 
 
+@pytest.mark.long
 def test_no_command_prints_control_codes_of_others_and_json_keeps_them(tmp_path: Path) -> None:
     home = tmp_path / "home"
     file = tmp_path / "job.json"

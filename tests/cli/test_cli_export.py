@@ -62,6 +62,7 @@ def test_an_exported_ion_plan_gives_the_same_route(tmp_path: Path) -> None:
     assert planned.json["rtt_ms"] == pytest.approx(direct["rtt_ms"], abs=2.0)
 
 
+@pytest.mark.long
 def test_a_hypatia_folder_is_written_and_never_overwritten(tmp_path: Path) -> None:
     folder = tmp_path / "kuiper"
     command = (

@@ -57,6 +57,7 @@ def test_a_shell_completes_the_name_of_a_node(shell: str, mesh: Homes, tmp_path:
     assert subprocess.check_output([shell, "-c", SCRIPTS[shell]], env=environment) == b"carol\n"
 
 
+@pytest.mark.long
 def test_names_of_a_daemon_are_offered_as_plain_words(tmp_path: Path) -> None:
     home = ("--home", str(tmp_path))
     assert offered("ping", *home, "") == []

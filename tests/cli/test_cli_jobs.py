@@ -116,6 +116,7 @@ def test_command_is_refused_where_no_node_allows_it(daemons: Homes, tmp_path: Pa
     assert jobs_of(daemons["dave"]) == before
 
 
+@pytest.mark.long
 def test_a_failed_job_reports_its_reason(mesh: Homes, tmp_path: Path) -> None:
     text = 'kind = "command"\ncommand = ["sh", "-c", "echo no fuel >&2; exit 3"]\n'
     file = write(tmp_path / "fails.toml", text)
@@ -141,6 +142,7 @@ def test_running_job_can_be_cancelled(mesh: Homes, tmp_path: Path) -> None:
     assert meshd("job", "watch", job, home=mesh["bob"]).code == 6
 
 
+@pytest.mark.long
 def test_an_interrupted_submission_reports_that_the_job_continues(
     mesh: Homes, tmp_path: Path
 ) -> None:

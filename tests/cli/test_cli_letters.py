@@ -130,6 +130,7 @@ def line(tmp_path: Path) -> Iterator[Line]:
         os.kill(pid, signal.SIGTERM)
 
 
+@pytest.mark.long
 def test_letters_outlive_a_kill_of_every_daemon_on_their_path(line: Line) -> None:
     a = Mesh(line.home("a"))
     line.kill("c")

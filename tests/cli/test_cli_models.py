@@ -97,6 +97,7 @@ def job(
     return meshd("job", command, str(folder / "j.toml"), "--json", *flags, home=home)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("stages", ["1", "3"])
 def test_a_classifier_gives_a_table_in_each_format(pair: Line, tmp_path: Path, stages: str) -> None:
     feed = classifier(tmp_path)
@@ -146,6 +147,7 @@ def test_neither_client_nor_worker_reads_weights_outside_the_folder(
         runner.load_session(tmp_path / "inner/m.onnx")
 
 
+@pytest.mark.long
 def test_an_accelerator_is_a_condition_and_any_falls_back(pair: Line, tmp_path: Path) -> None:
     classifier(tmp_path)
 

@@ -50,6 +50,7 @@ def run_and_list_imports(*arguments: str) -> tuple[int, str]:
     return int(code), heavy
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "arguments",
     [
@@ -259,6 +260,7 @@ def test_outputs_that_do_not_fit_are_not_joined() -> None:
         assert joined["loss"].tolist() == [1.0, 2.0]
 
 
+@pytest.mark.long
 def test_a_transfer_uses_the_contacts_that_hold_it() -> None:
     route = ("route", "London", "Sydney", "--constellation", "starlink-1", "--at", AT)
     run = meshd(*route, "--size", "10GB", "--json")

@@ -17,6 +17,7 @@ ECHO = 'name = "echo"\nkind = "command"\ncommand = ["echo", "hello"]\n'
 """A job file with one shard that prints "hello"."""
 
 
+@pytest.mark.long
 def test_the_description_is_openapi() -> None:
     validate(describe())
 

@@ -87,6 +87,7 @@ def test_validate_says_what_can_be_known(tmp_path: Path, keys: str, message: str
     assert run.code == 2 and message in run.err
 
 
+@pytest.mark.long
 def test_a_missing_program_is_a_warning_and_then_the_first_word(
     alone: Path, tmp_path: Path
 ) -> None:
@@ -197,6 +198,7 @@ def test_a_run_finds_nothing_of_the_one_before(alone: Path, tmp_path: Path) -> N
     assert (tmp_path / "kept").exists()
 
 
+@pytest.mark.long
 def test_many_tiny_shards_have_their_own_results_and_no_lines_in_the_log(
     mesh: Homes, tmp_path: Path
 ) -> None:

@@ -113,6 +113,7 @@ def test_macos_gets_a_job_of_launchd(
     assert Path(job["StandardErrorPath"]).parent.is_dir() and "UserName" not in job
 
 
+@pytest.mark.long
 def test_names_short_addresses_and_both_forms_of_an_id_connect(homes: list[Path]) -> None:
     from cid import make_cid
     from libp2p.peer.id import ID
@@ -129,6 +130,7 @@ def test_names_short_addresses_and_both_forms_of_an_id_connect(homes: list[Path]
     assert f"/ip4/127.0.0.1/tcp/{port}/p2p/" in hint
 
 
+@pytest.mark.long
 def test_each_connect_reports_its_own_address(homes: list[Path]) -> None:
     up(homes[0])
     b = up(homes[1])
@@ -140,6 +142,7 @@ def test_each_connect_reports_its_own_address(homes: list[Path]) -> None:
         assert meshd("connect", address, home=homes[0]).err.startswith(f"meshd: {address}: ")
 
 
+@pytest.mark.long
 def test_a_node_that_takes_no_jobs_of_others_runs_its_own(homes: list[Path]) -> None:
     a = up(homes[0], "--name", "a", "--accept-jobs", "no")
     up(homes[1], "--slots", "0")
@@ -149,6 +152,7 @@ def test_a_node_that_takes_no_jobs_of_others_runs_its_own(homes: list[Path]) -> 
     assert "a would need --accept-jobs yes" in meshd(*job, home=homes[1]).err
 
 
+@pytest.mark.long
 def test_a_joining_node_gets_the_flags_of_the_mission_clock(homes: list[Path]) -> None:
     clock = ("--epoch", "2026-01-01T00:00:00Z", "--speed", "60")
     address = up(homes[0], *clock)["addresses"][0]
@@ -163,6 +167,7 @@ def test_a_joining_node_gets_the_flags_of_the_mission_clock(homes: list[Path]) -
     assert problems(homes[0]) == problems(homes[1]) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("same_neighbour", [True, pytest.param(False, marks=pytest.mark.long)])
 def test_both_daemons_of_a_copied_home_report_it(homes: list[Path], same_neighbour: bool) -> None:
     a, b, original, copy = homes
@@ -178,6 +183,7 @@ def test_both_daemons_of_a_copied_home_report_it(homes: list[Path], same_neighbo
     assert "link-down" not in meshd("events", home=original).out
 
 
+@pytest.mark.long
 def test_a_point_south_of_the_equator_is_no_option() -> None:
     words = ("region", "show", "--constellation", "iridium", "--at", "2026-06-21T12:00:00Z")
     south, named = (meshd(*words, place).out for place in ("-17.8,179.9", "17.8S,179.9E"))

@@ -41,6 +41,7 @@ def state(daemon: dict[str, Any], name: str) -> str:
     return next((str(row["state"]) for row in rows if row["name"] == name), "unknown")
 
 
+@pytest.mark.long
 def test_a_stopped_process_is_noticed_and_linked_again(pair: dict[str, Any]) -> None:
     ann = pair["ann"]
     ben = pair["ben"]

@@ -120,6 +120,7 @@ def test_a_module_over_its_limit_fails_its_job_with_the_code(
     assert (run.code, run.json["status"], run.json["code"]) == (6, "failed", code)
 
 
+@pytest.mark.long
 def test_conditions_of_placement_are_met_or_the_job_is_refused(mesh: Homes, folder: Path) -> None:
     text = 'kind = "wasm"\nmodel = "cat.wasm"\n'
     for condition in ('nodes = ["carol"]', 'labels = ["gpu", "warm"]'):
@@ -243,6 +244,7 @@ def test_links_are_answered_while_every_worker_spins(mesh: Homes, tmp_path: Path
         until(partial(is_idle, name), 40.0)
 
 
+@pytest.mark.long
 def test_magikas_model_labels_a_folder_on_the_mesh_as_the_package_does(mesh: Homes) -> None:
     folder = Path(meshd_package.__file__).parent / "examples"
     paths = files_below(folder)

@@ -61,6 +61,7 @@ def test_a_timeline_has_the_documented_fields() -> None:
     assert answer["path_changes"] == 5
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("step", [(), ("--step", "60s")])
 def test_table_summary_and_figure_agree(step: tuple[str, ...], tmp_path: Path) -> None:
     figure = tmp_path / "rtt.svg"
@@ -72,6 +73,7 @@ def test_table_summary_and_figure_agree(step: tuple[str, ...], tmp_path: Path) -
     assert f"{answer['path_changes']} path changes in 170 seconds" in figure.read_text()
 
 
+@pytest.mark.long
 def test_several_pairs_and_skies_share_one_table_and_one_figure(tmp_path: Path) -> None:
     figure = tmp_path / "rtt.svg"
     skies = ("iridium", "D:4000:60:24/4/1")
@@ -120,6 +122,7 @@ def test_without_a_step_a_table_lists_exact_changes() -> None:
     assert "out of range: 1260.0 km from Dalian, at most 1260.0" in lines[3]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("suffix", ["png", "svg", "pdf"])
 def test_a_figure_is_drawn(tmp_path: Path, suffix: str) -> None:
     figure = tmp_path / f"rtt.{suffix}"
@@ -131,6 +134,7 @@ def test_a_figure_is_drawn(tmp_path: Path, suffix: str) -> None:
     assert figure.stat().st_size > 8_000
 
 
+@pytest.mark.long
 def test_a_stable_path_reports_its_extra_delay() -> None:
     span = ("--timeline", "5m", "--by", "stable", "--stay", "5")
     answer = meshd(
@@ -152,6 +156,7 @@ def test_other_objectives(by: str) -> None:
     assert by != "hops" or other["hops"] <= quick["hops"]
 
 
+@pytest.mark.long
 def test_alternatives_and_explanation() -> None:
     ends = ("London", "New York", "--constellation", "starlink-1", *AT)
     run = meshd("route", *ends, "--k", "3", "--explain", "--json")

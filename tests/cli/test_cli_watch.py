@@ -189,6 +189,7 @@ def test_the_doctor_finds_faults_and_suggests_repairs(tmp_path: Path) -> None:
 # --- systemd --------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_systemd_is_notified_when_a_daemon_is_ready_and_when_it_stops(tmp_path: Path) -> None:
     path = tmp_path / "notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as watcher:

@@ -211,6 +211,7 @@ def test_grazing_edges_against_direct_bisection() -> None:
         assert 0 <= begin - high < MILLISECOND + 20_000
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("preset", ["iridium", "S:780:86.4:66/6/2", "D:1200:70:60/6/1"])
 def test_the_plan_agrees_with_geometry_at_random_instants(preset: str) -> None:
     sky = sky_from_preset(preset, CITIES)

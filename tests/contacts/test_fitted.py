@@ -56,6 +56,7 @@ def test_no_satellite_needs_more_terminals_than_it_has(
     assert most == terminals
 
 
+@pytest.mark.long
 def test_every_window_gives_the_same_links(irregular: Sky) -> None:
     """Plans agree where they overlap, wherever their windows start."""
     policy = policy_for(irregular)
@@ -79,6 +80,7 @@ def test_a_plan_extended_from_the_last_equals_one_built_alone(irregular: Sky) ->
     assert extended.digest == alone.digest
 
 
+@pytest.mark.long
 def test_links_exist_exactly_where_the_policy_allows(irregular: Sky) -> None:
     """Clearance, slew and Sun limits match a reference check inside and just outside contacts."""
     policy = replace(
@@ -181,6 +183,7 @@ def test_a_moved_satellite_changes_its_own_links_and_few_others(irregular: Sky) 
         assert np.setxor1d(before, after).size <= 12  # 0.06 degrees are 7 km
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("isl", ["fitted", "nearest"])
 @pytest.mark.parametrize("ground", ["all", "longest"])
 def test_an_updated_plan_equals_one_built_anew(isl: str, ground: str) -> None:

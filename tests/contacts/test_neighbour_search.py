@@ -52,6 +52,7 @@ def test_every_pair_that_stays_near_around_the_orbit_is_found() -> None:
     assert float(mean_range[tuple(pairs)].max()) < MEAN_RANGE_MAX_KM + 20
 
 
+@pytest.mark.long
 def test_in_a_dense_constellation_each_satellite_gets_some_hundred_neighbours(sunrise: Sky) -> None:
     orbits = orbits_of(sunrise)
     n = sunrise.n_satellites
@@ -67,6 +68,7 @@ def test_in_a_dense_constellation_each_satellite_gets_some_hundred_neighbours(su
         )
 
 
+@pytest.mark.extended
 @pytest.mark.long
 def test_fifty_thousand_satellites_in_129_rings_are_one_mesh(sunrise: Sky) -> None:
     at = WALKER_EPOCH + BLOCK_NS // 2  # far from a block transition

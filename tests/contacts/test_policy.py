@@ -75,6 +75,7 @@ def test_a_daemon_uses_the_policy_of_its_configuration() -> None:
     assert plain is not None and plain.policy == policy_for(plain.sky)
 
 
+@pytest.mark.long
 def test_several_shells_become_one_mesh_and_a_single_shell_keeps_its_grid() -> None:
     sky = sky_from_preset("kuiper")
     start = parse_time("2026-06-28T12:10:00Z")

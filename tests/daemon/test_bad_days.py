@@ -79,6 +79,7 @@ async def test_clients_beyond_the_queue_of_the_socket_wait_their_turn(
     assert a.node.letters.mailbox.ports() == {"inbox": 60}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("code", ["disk-full", "store-locked"])
 async def test_a_blocked_store_refuses_says_why_and_loses_nothing(
     code: str, group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
@@ -110,6 +111,7 @@ async def test_a_blocked_store_refuses_says_why_and_loses_nothing(
     ]
 
 
+@pytest.mark.long
 async def test_a_sender_hears_of_a_full_port(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:

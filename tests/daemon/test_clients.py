@@ -67,6 +67,7 @@ async def wait_for_end(daemon: Daemon, job: str) -> State:
             await trio.sleep(0.05)
 
 
+@pytest.mark.long
 async def test_a_client_runs_a_model_and_fetches_its_outputs(group: DaemonGroup) -> None:
     daemon = await group.up("a")
     example = load_digits(DIGITS)

@@ -116,6 +116,7 @@ async def test_a_slow_route_query_times_out(
     assert (await a.api.routes.route(CITIES, RouteQuery(by="hops")))["path"]
 
 
+@pytest.mark.long
 async def test_an_accepted_job_survives_a_restart_of_its_daemon(group: DaemonGroup) -> None:
     """Shards sleep on another daemon while the coordinator of the job is killed and restarted."""
     a = await group.up("a", Config(name="a", slots=0))
@@ -177,6 +178,7 @@ async def test_the_rows_of_a_fetch_grow_and_end_with_the_whole_blob(group: Daemo
     assert b.blobs.get(cid) == data
 
 
+@pytest.mark.long
 async def test_a_shard_over_its_limit_fails_its_job_with_the_code(group: DaemonGroup) -> None:
     a = await group.up("a", commands("a"))
     spec = JobSpec(
@@ -193,6 +195,7 @@ async def test_a_shard_over_its_limit_fails_its_job_with_the_code(group: DaemonG
     assert view is not None and view.row.code == "wall-limit"
 
 
+@pytest.mark.long
 async def test_commands_run_only_where_they_are_allowed(group: DaemonGroup) -> None:
     a = await group.up("a")
     spec = JobSpec(

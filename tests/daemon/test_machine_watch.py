@@ -30,6 +30,7 @@ main()
 """A script that runs `meshd` with its clock one hour behind while a given file exists."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("counts_sleep", [True, False])
 async def test_after_three_days_of_sleep_plans_and_presences_are_new(
     group: DaemonGroup, counts_sleep: bool
@@ -57,6 +58,7 @@ async def test_after_three_days_of_sleep_plans_and_presences_are_new(
     assert a.api.nodes.status().problems == []
 
 
+@pytest.mark.long
 async def test_a_small_step_back_is_one_event(group: DaemonGroup) -> None:
     step_ns = 0
     group.shared.standalone = True
@@ -68,6 +70,7 @@ async def test_a_small_step_back_is_one_event(group: DaemonGroup) -> None:
     assert (a.api.events.counts["clock-slowed"], a.api.events.counts["clock-jumped"]) == (1, 0)
 
 
+@pytest.mark.long
 def test_an_hour_back_the_node_starts_anew_from_its_store(tmp_path: Path) -> None:
     home = tmp_path / "a"
     offset = tmp_path / "offset"

@@ -263,6 +263,7 @@ async def test_an_operator_publishes_for_its_own_satellites(fast_group: DaemonGr
 # --- bootstrap --------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 async def test_one_bootstrap_address_is_enough_and_is_stored(group: DaemonGroup) -> None:
     a = await group.up("a")
     b = await group.up("b")

@@ -26,6 +26,7 @@ def turn(*command: str, **placement: Any) -> dict[str, Any]:
     return {"name": "s", "kind": "command", "shards": shards, "placement": placement}
 
 
+@pytest.mark.long
 async def test_a_service_whose_turns_fail_is_not_waited_for(group: DaemonGroup) -> None:
     services = (await group.up("a", Config(name="a", allow_command=True))).api.services
     await services.start(StartServiceRequest("bad", turn("sh", "-c", "exit 3"), 1.0))
@@ -36,6 +37,7 @@ async def test_a_service_whose_turns_fail_is_not_waited_for(group: DaemonGroup) 
     assert not services._find("bad").requests
 
 
+@pytest.mark.long
 async def test_a_request_that_fails_a_turn_does_not_stop_the_service(group: DaemonGroup) -> None:
     """The next turn does not get the same request again."""
     services = (await group.up("a", Config(name="a", allow_command=True))).api.services

@@ -58,6 +58,7 @@ def test_any_other_file_differs_by_a_bit(tmp_path: Path) -> None:
     assert (tmp_path / "out").read_bytes() == b""
 
 
+@pytest.mark.long
 def test_upsets_follow_the_configured_rate_and_the_local_strength(tmp_path: Path) -> None:
     """One upset an hour hits 9.5 % of six-minute runs, and ten an hour hit 63 %."""
     for strength, share in ((1.0, 0.0952), (10.0, 0.6321), (0.0, 0.0)):
@@ -79,6 +80,7 @@ def other_processor(output: Path, finished: ShardFinished) -> ShardFinished:
     return replace(finished, sketch=sketch_of(values))
 
 
+@pytest.mark.long
 async def test_a_vote_is_right_despite_an_upset_and_different_rounding(
     group: DaemonGroup,
 ) -> None:

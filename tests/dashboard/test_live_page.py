@@ -88,6 +88,7 @@ def test_a_first_mesh_is_joined_and_put_to_work(browser: Browser, tmp_path: Path
         assert page.locator("img").count() == 0
 
 
+@pytest.mark.extended
 def test_the_demo_heals_what_is_failed_by_hand(browser: Browser, tmp_path: Path) -> None:
     with (
         serving("meshd.cli", "demo", "--open", "--homes", str(tmp_path)) as address,

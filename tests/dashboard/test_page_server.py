@@ -102,6 +102,7 @@ def test_an_upload_stays_in_its_folder_and_faults_need_a_laboratory(home: Path) 
     )
 
 
+@pytest.mark.long
 def test_shards_stay_on_the_timeline_across_a_restart(tmp_path: Path) -> None:
     (tmp_path / "a.toml").write_text('kind = "command"\ncommand = ["sleep", "0.1"]\nshards = 3')
     bars = []

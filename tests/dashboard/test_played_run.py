@@ -105,6 +105,7 @@ def test_a_run_keeps_its_catalogue(tmp_path: Path) -> None:
     assert RunScene(read_run(folder)).note == ""
 
 
+@pytest.mark.extended
 def test_an_older_run_is_played_while_its_catalogue_is_the_same(
     browser: Browser, tmp_path: Path
 ) -> None:

@@ -47,6 +47,7 @@ def test_shapes_and_types() -> None:
     np.testing.assert_allclose(probability.sum(axis=1), 1, atol=1e-5)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shards", [1, 7, 24, 1797])
 def test_a_prediction_does_not_depend_on_its_batch(shards: int) -> None:
     whole = infer(DIGITS / "digits.onnx", IMAGES)
@@ -57,6 +58,7 @@ def test_a_prediction_does_not_depend_on_its_batch(shards: int) -> None:
     np.testing.assert_allclose(probability, whole[1], rtol=0, atol=1e-6)
 
 
+@pytest.mark.extended
 @pytest.mark.long
 def test_the_files_are_what_their_script_makes(tmp_path: Path) -> None:
     train_digits.main(tmp_path)

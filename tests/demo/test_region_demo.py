@@ -19,6 +19,7 @@ def test_a_service_is_handed_over_with_its_state(monkeypatch: pytest.MonkeyPatch
     assert any(facts.satellites[1] in line for line in lines)
 
 
+@pytest.mark.long
 def test_each_failure_is_one_error(monkeypatch: pytest.MonkeyPatch) -> None:
     with pytest.raises(NotFound):
         trio.run(region.region_demo, "Londn", lambda line: None)

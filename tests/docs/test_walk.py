@@ -24,17 +24,20 @@ from tests import patience
 from tests.docs.blocks import BLOCKS, ROOT, Block, Step, blocks_in
 
 PAGES = sorted({block.page for block in BLOCKS if block.steps and not block.not_run})
-TIMED = ("docs/simulation/drivers.md",)
-"""Their commands fail where other work makes real daemons late."""
+MARKS = {
+    "docs/guide/routes.md": [pytest.mark.extended],
+    "docs/simulation/drivers.md": [pytest.mark.extended, pytest.mark.alone],
+    "docs/simulation/faults.md": [pytest.mark.extended],
+    "docs/simulation/scenarios.md": [pytest.mark.extended],
+}
+"""The pages that take a minute or more. Real daemons fall behind unless they run alone."""
 ERROR = re.compile(r"^meshd: .* (\[[a-z-]+\])$", re.MULTILINE)
 EXACT = re.compile(r"(cat|python) |meshd (route|links|region show) .*--(at|from) 20")
 """Commands that print the same each time."""
 
 
 @pytest.mark.long
-@pytest.mark.parametrize(
-    "page", [pytest.param(p, marks=[pytest.mark.alone] * (p in TIMED)) for p in PAGES]
-)
+@pytest.mark.parametrize("page", [pytest.param(page, marks=MARKS.get(page, ())) for page in PAGES])
 def test_a_reader_can_follow_the_page(page: str, tmp_path_factory: pytest.TempPathFactory) -> None:
     blocks = [block for block in BLOCKS if block.page == page]
     assert faults_of(blocks, tmp_path_factory.mktemp("r")) == []

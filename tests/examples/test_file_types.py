@@ -61,6 +61,7 @@ PIECES = st.lists(st.binary(max_size=40) | TEXTS | st.just(b" \n\t" * 900), max_
 """Strategy for a file's content as a list of random bytes, text fragments and whitespace."""
 
 
+@pytest.mark.long
 @settings(max_examples=60, suppress_health_check=[HealthCheck.function_scoped_fixture])
 @given(st.lists(PIECES, min_size=1, max_size=4), st.sampled_from([1, 7, 300]))
 def test_labels_of_any_bytes_are_magikas(tmp_path: Path, files: list[list[bytes]], n: int) -> None:

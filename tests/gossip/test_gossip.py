@@ -334,6 +334,7 @@ def test_roster_is_verified_like_any_other() -> None:
     assert machine.presence(B) == (record(B, 1),)
 
 
+@pytest.mark.long
 @settings(max_examples=30)
 @given(st.lists(st.integers(0, 1_200), min_size=1, max_size=4))
 def test_own_sequence_is_never_used_again(lives: list[int]) -> None:

@@ -167,6 +167,7 @@ HELD = st.dictionaries(st.integers(0, 12), st.integers(1, 4), max_size=8)
 """Hypothesis strategy for the contents of a table, as a map from author to sequence number."""
 
 
+@pytest.mark.long
 @settings(max_examples=150)
 @given(HELD, HELD, HELD, HELD, st.booleans())
 def test_any_two_tables_are_reconciled_with_the_same_roster_another_or_none(

@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 import psutil
+import pytest
 import yaml
 
 from meshd.client import Mesh
@@ -109,6 +110,7 @@ def stop(container: subprocess.Popen[bytes]) -> None:
     assert container.returncode == 0
 
 
+@pytest.mark.extended
 def test_three_containers_join_by_name_and_run_a_job(tmp_path: Path) -> None:
     image, network = Image(tmp_path / "root"), Network(3)
     for line in (FILES / "Dockerfile").read_text().replace("\\\n", "").splitlines():

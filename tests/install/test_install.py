@@ -73,6 +73,7 @@ def test_make_install_replaces_the_old_distribution_and_runs_a_job(
     assert list(prefix.glob("*/*")) == []
 
 
+@pytest.mark.extended
 @pytest.mark.long
 def test_the_line_for_uv_runs_a_job(
     sources: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -22,6 +22,7 @@ from protocols.types import SECOND
 from sim.cli import app
 
 
+@pytest.mark.long
 @given(st.text(min_size=1, max_size=40))
 @example("x\na contact +0 +9 1 2 7\r\x85\u2028")
 @example(" <a b=\"'&]]>\t\\u0041 ")
@@ -47,6 +48,7 @@ def test_a_header_is_one_line() -> None:
         for_header("a\r\nHost: b", "X")
 
 
+@pytest.mark.long
 def test_names_stay_text_in_what_an_experiment_prints_draws_and_writes(tmp_path: Path) -> None:
     odd = "=[/b]$\\x{$<i>"
     ends = json.dumps([odd, "@b"])

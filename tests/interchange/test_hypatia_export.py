@@ -93,6 +93,7 @@ def follow(
     return path
 
 
+@pytest.mark.long
 def test_following_the_states_hop_by_hop_gives_hypatias_paths(folder: Path) -> None:
     found_paths = {(1173, 1241): dict[int, str](), (1174, 1229): dict[int, str]()}
     for at, state in states(folder):
@@ -128,6 +129,7 @@ def test_states_are_complete_and_name_the_right_interfaces(folder: Path) -> None
             assert (own_port, peer_port) == (port[node, next_node], port[next_node, node])
 
 
+@pytest.mark.long
 def test_only_changes_are_written(folder: Path) -> None:
     before: dict[tuple[int, int], tuple[int, int, int]] = {}
     (directory,) = folder.glob("dynamic_state_*")

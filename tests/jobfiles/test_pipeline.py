@@ -127,6 +127,7 @@ def test_the_cuts_are_the_best_of_all() -> None:
     assert slowest(*cuts) == pytest.approx(best)
 
 
+@pytest.mark.long
 @settings(max_examples=40)
 @given(st.data())
 def test_any_graph_of_sums_is_cut_without_changing_it(data: st.DataObject) -> None:

@@ -31,6 +31,7 @@ def sentence_model() -> Path:
         pytest.skip(f"the model hub cannot be reached: {error}")
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("count", [2, 3, 6])
 @pytest.mark.long
 def test_stages_of_a_transformer_have_equal_work(sentence_model: Path, count: int) -> None:

@@ -94,6 +94,7 @@ def test_a_returning_old_leader_stops_no_run(cut: bool) -> None:
     check_recovery(world)
 
 
+@pytest.mark.long
 def test_outputs_that_other_shards_take_are_not_computed_again() -> None:
     """The leader fails while the second shard is running on the first shard's output."""
     world = ring()

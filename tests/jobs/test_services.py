@@ -55,6 +55,7 @@ def service_view(world: World) -> Service:
     return view
 
 
+@pytest.mark.long
 def test_a_service_is_handed_over_before_its_satellite_leaves() -> None:
     world = service_world(every_ns=30 * SECOND)
     times = coverage_of(ring(), LONDON)
@@ -69,6 +70,7 @@ def test_a_service_is_handed_over_before_its_satellite_leaves() -> None:
     assert not view.code
 
 
+@pytest.mark.long
 def test_the_next_satellite_resumes_from_the_last_state_when_one_is_lost() -> None:
     world = service_world()
     world.run_for(3 * MINUTE)
@@ -82,6 +84,7 @@ def test_the_next_satellite_resumes_from_the_last_state_when_one_is_lost() -> No
     assert service_view(world).tenures[1].why not in ("left", "begun")
 
 
+@pytest.mark.long
 def test_a_service_outlives_a_restart_of_its_daemon() -> None:
     world = service_world()
     world.run_for(3 * MINUTE + 500 * MILLISECOND)

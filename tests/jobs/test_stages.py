@@ -172,6 +172,7 @@ def test_results_are_outputs_that_no_shard_takes() -> None:
     assert job is not None and job.results == 2
 
 
+@pytest.mark.long
 def test_a_shard_whose_inputs_are_lost_is_not_offered() -> None:
     """Seed 159 makes a node handle a placement and an expired lease together after an outage."""
     assert run_seed(159).violated == ""

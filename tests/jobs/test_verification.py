@@ -246,6 +246,7 @@ def test_all_runs_of_a_node_are_one_vote() -> None:
     assert majority_output([*runs, ShardRow(holder=B, output=OUT)], 2) == OUT
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "voters", [Voters("dup", 2, 0, 0.3), Voters("dup", 3, 1, 0.3), Voters("vote:5", 5, 2, 0.3)]
 )

@@ -71,6 +71,7 @@ def test_the_imitation_is_in_force() -> None:
     assert run(sys.executable, "-c", script) == "darwin False"
 
 
+@pytest.mark.extended
 def test_the_demo_runs_and_stays_until_ctrl_c(tmp_path: Path) -> None:
     command = [*MESHD, "demo", "--keep", "--json", "--homes", tmp_path]
     with subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE) as demo:

@@ -5,10 +5,13 @@ from __future__ import annotations
 import multiprocessing
 from concurrent.futures import ProcessPoolExecutor
 
+import pytest
+
 from tests.mutants.catching_seeds import CAUGHT_AT
 from tests.mutants.hunt import MUTANTS, hunt
 
 
+@pytest.mark.long
 def test_planted_bugs_are_caught():
     assert CAUGHT_AT.keys() == MUTANTS.keys()
     with ProcessPoolExecutor(2, multiprocessing.get_context("spawn")) as pool:

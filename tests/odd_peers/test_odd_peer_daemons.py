@@ -42,6 +42,7 @@ def internal_errors(client: Client, paths: list[str]) -> list[str]:
     return found
 
 
+@pytest.mark.extended
 @pytest.mark.long
 async def test_no_alteration_ends_a_daemon_or_breaks_its_answers(tmp_path: Path) -> None:
     world, broken = busy_world(1), {}

@@ -71,6 +71,7 @@ def _work() -> tuple[Action, ...]:
     return (*sends, job)
 
 
+@pytest.mark.extended
 @pytest.mark.long
 def test_they_decide_alike_over_69_sites_of_a_real_sky() -> None:
     scenario = Scenario(

@@ -65,6 +65,7 @@ def apply_event(loads: LoadTable, node: NodeId, event: tuple[object, ...], now: 
             loads.exclude(node)
 
 
+@pytest.mark.long
 @given(steps)
 def test_cached_candidates_equal_those_assessed_anew(
     steps: list[tuple[NodeId, tuple[object, ...], int]],

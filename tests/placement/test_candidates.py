@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import numpy as np
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -41,6 +42,7 @@ def same(a: CandidateTable, b: CandidateTable) -> bool:
     return all(np.array_equal(x, y) for x, y in zip(a, b, strict=True) if x is not a.powers)
 
 
+@pytest.mark.long
 @given(
     st.lists(any_candidate, min_size=8, max_size=8),
     st.lists(st.dictionaries(st.integers(0, 7), any_candidate, max_size=3)),

@@ -80,6 +80,7 @@ def finish_of(counts: dict[NodeId, int], candidates: list[Candidate]) -> list[in
     )
 
 
+@pytest.mark.long
 @settings(max_examples=200)
 @given(candidate_lists, st.integers(0, 5))
 def test_placement_equals_brute_force(candidates: list[Candidate], shards: int) -> None:
@@ -96,6 +97,7 @@ def test_placement_equals_brute_force(candidates: list[Candidate], shards: int) 
     assert placed_ends == best
 
 
+@pytest.mark.long
 @settings(max_examples=200)
 @given(
     candidate_lists,
@@ -180,6 +182,7 @@ def test_work_with_slack_runs_in_sunlight() -> None:
     assert chosen_node([FAST, dark, lit], 400) == "slow"
 
 
+@pytest.mark.long
 @given(
     candidate_lists.filter(lambda candidates: any(candidate.slots for candidate in candidates)),
     st.integers(0, 1_000),

@@ -5,6 +5,7 @@ from __future__ import annotations
 from itertools import product
 
 import numpy as np
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -35,6 +36,7 @@ def candidates_from(samples: list[tuple[int, float, int, int]]) -> list[Candidat
     return [Candidate(NAMES[i], 9, w, s, to, back) for i, (w, s, to, back) in enumerate(samples)]
 
 
+@pytest.mark.long
 @given(candidates, st.lists(st.integers(1, 200), min_size=1, max_size=4), st.data())
 @settings(deadline=None)
 def test_a_pipeline_ends_as_early_as_by_trying_all_nodes_for_all_shards(

@@ -29,6 +29,7 @@ def ground_point(plan: ContactPlan, site: int, at: int) -> tuple[float, float]:
     return math.degrees(math.asin(z / math.hypot(x, y, z))), (turned + 180) % 360 - 180
 
 
+@pytest.mark.long
 def test_the_anomaly_is_where_instruments_are_switched_off(plan: ContactPlan) -> None:
     """The anomaly covers the core of the area where Fermi's burst monitor is off, and no more."""
     inside = outside = 0

@@ -226,6 +226,7 @@ def test_message_of_another_port_is_unknown() -> None:
     ]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", CODECS)
 @settings(max_examples=150)
 @given(
@@ -282,6 +283,7 @@ def test_beacon_has_a_speed_to_divide_by(speed: float) -> None:
     assert refused.value.code == "bad-record"
 
 
+@pytest.mark.long
 @settings(max_examples=300)
 @given(st.binary(max_size=80), st.integers(0, 200))
 def test_reading_a_record_raises_protocol_errors_alone(noise: bytes, at: int) -> None:

@@ -23,6 +23,7 @@ def same(first: dict[str, Any], second: dict[str, Any], tolerance: float = 1e-5)
     return alike(left, right, tolerance)
 
 
+@pytest.mark.long
 @settings(max_examples=60, deadline=None)
 @given(seed=st.integers(0, 1 << 32), size=st.integers(1, 200_000), noise=st.floats(1e-6, 1e-2))
 def test_the_distance_of_arrays_is_estimated_within_a_factor_of_two(
@@ -36,6 +37,7 @@ def test_the_distance_of_arrays_is_estimated_within_a_factor_of_two(
     assert not same({"y": values}, {"y": other}, share / 2.5)
 
 
+@pytest.mark.long
 def test_one_upset_number_among_a_million_is_detected() -> None:
     values = np.random.default_rng(1).normal(size=1_000_000).astype(np.float32)
     other = values.copy()

@@ -90,6 +90,7 @@ def test_refusals_replay_although_their_messages_were_reworded(monkeypatch) -> N
     assert replay_recording(recording, modelled_verifier()).difference is not None
 
 
+@pytest.mark.long
 def test_a_run_is_read_and_drawn_again(release: Path, tmp_path: Path) -> None:
     for folder in ("run", "sweep"):
         page = tmp_path / f"{folder}.html"
@@ -123,6 +124,7 @@ def test_a_continued_sweep_repeats_the_runs_of_another_release(release: Path, tm
     assert record["versions"]["meshd"] == installed_version()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("frozen", OWN_ALGORITHMS, ids=lambda path: path.parent.name)
 def test_a_link_policy_and_a_routing_rule_give_the_same_results(frozen, tmp_path, monkeypatch):
     monkeypatch.chdir(shutil.copytree(frozen, tmp_path / "own"))

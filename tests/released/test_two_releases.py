@@ -31,7 +31,11 @@ only_0_1_0 = pytest.mark.parametrize("mesh", ["0.1.0"], indirect=True)
 only_0_2_0 = pytest.mark.parametrize("mesh", ["0.2.0"], indirect=True)
 
 
-@pytest.fixture(params=RELEASES)
+# CI runs the mesh with the latest release, and `make long` with the others too.
+*OLDER, LATEST = RELEASES
+
+
+@pytest.fixture(params=[*(pytest.param(v, marks=pytest.mark.extended) for v in OLDER), LATEST])
 def mesh(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[MixedMesh]:
     with closing(MixedMesh(tmp_path, request.param)) as mixed:
         yield mixed
@@ -126,6 +130,7 @@ def catalogue(folder: Path, count: int) -> str:
     return str(folder / "sky.tle")
 
 
+@pytest.mark.extended
 @only_0_1_0
 @pytest.mark.parametrize("policy", ["fitted", "nearest"])
 def test_rules_1_predict_the_released_plan_byte_for_byte(mesh: MixedMesh, policy: str) -> None:
@@ -137,6 +142,7 @@ def test_rules_1_predict_the_released_plan_byte_for_byte(mesh: MixedMesh, policy
     assert "changes" in meshd(*words, "--against", str(old), "--json").json
 
 
+@pytest.mark.extended
 @only_0_1_0
 def test_a_catalogue_changes_its_rules_when_all_can_and_goes_back(mesh: MixedMesh) -> None:
     epoch = f"2025-09-23T07:00:00Z@{format_time(MissionClock().now())}"
@@ -164,6 +170,7 @@ def test_a_catalogue_changes_its_rules_when_all_can_and_goes_back(mesh: MixedMes
     until(lambda: plans() == released, 60)
 
 
+@pytest.mark.extended
 @only_0_1_0
 def test_a_released_daemon_relays_a_served_model_and_is_given_none(mesh: MixedMesh) -> None:
     for name in ("near", "relay", "far"):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -48,6 +49,7 @@ def apply_fault(cluster: RaftCluster, fault: str, node: str) -> None:
             cluster.faults.cut_off = frozenset()
 
 
+@pytest.mark.long
 @settings(max_examples=40)
 @given(wanted=st.sampled_from((3, 5, 7)), first=pauses, steps=steps)
 def test_a_job_ends_while_most_of_its_guardians_live(

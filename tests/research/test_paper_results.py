@@ -77,6 +77,7 @@ def test_a_study_is_frames_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) 
         results.load(tmp_path)
 
 
+@pytest.mark.long
 def test_figures_are_a_column_wide_with_truetype_inside(tmp_path: Path) -> None:
     runs = {"Zürich $1 & <b>": [np.arange(9.0)]}
     figure = PaperFigure(lambda axes: draw_distributions(axes, runs, "x"))

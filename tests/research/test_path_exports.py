@@ -85,6 +85,7 @@ def test_pings_of_another_path_fail_the_readback(meshsim: Callable[..., Any]) ->
     assert "even steps [bad-path-trace]" in meshsim("readback", "p", code=2)
 
 
+@pytest.mark.long
 @pytest.mark.linux("network namespaces")
 def test_the_script_joins_two_namespaces_and_gives_netem_each_step(
     meshsim: Callable[..., Any], tmp_path: Path

@@ -113,6 +113,7 @@ def plans_and_overlays(draw: st.DrawFn) -> tuple[ContactPlan, Overlay]:
     return replace(plan, rate_bps=np.array(rates)), overlay
 
 
+@pytest.mark.long
 @settings(max_examples=600)
 @given(plans_and_overlays(), st.integers(0, 20), st.sampled_from([0, 0, 1, 5]))
 def test_against_brute_force(
@@ -131,6 +132,7 @@ def test_against_brute_force(
         assert straight.path(vertex) == tree.path(vertex)
 
 
+@pytest.mark.long
 @settings(max_examples=200)
 @given(plans_and_overlays(), st.sampled_from([0, 1, 5]))
 def test_a_later_departure_arrives_no_earlier_whatever_the_size(

@@ -45,6 +45,7 @@ def test_a_week_of_passes_over_an_own_antenna_is_skyfields(tmp_path: Path) -> No
     assert len(ours) > 80 and ours == pytest.approx(theirs, abs=1, rel=0)
 
 
+@pytest.mark.long
 def test_contacts_are_the_same_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(answer, "CHUNK_SITE_HOURS", 100)
     sky = loaded(TLE).sky.with_stations([find_city("Oslo")])
@@ -55,6 +56,8 @@ def test_contacts_are_the_same_in_pieces(monkeypatch: pytest.MonkeyPatch) -> Non
         assert pieces == answer.plan_links(whole, name, *span) != []
 
 
+@pytest.mark.extended
+@pytest.mark.long
 def test_a_route_over_three_days_is_that_of_networkx() -> None:
     sky = sky_from_preset("iridium", [find_city("London"), find_city("Sydney")])
     plan = build_plan(sky, policy_for(sky), T0, T0 + 3 * DAY)
@@ -96,6 +99,8 @@ def test_an_ephemeris_has_positions_in_czml_while_it_lasts() -> None:
     assert packet["position"]["cartesian"][::4] == list(range(0, 301, 30))
 
 
+@pytest.mark.extended
+@pytest.mark.long
 def test_a_contact_that_closes_while_light_is_under_way_is_not_taken() -> None:
     def route(*later: tuple[int, int, int, int]) -> dict:
         contacts = [(0, 1, 0, HOUR), (1, 2, 0, 30 * SECOND), *later]
@@ -111,6 +116,8 @@ FERRY = [("a", "b", "1m", "2m"), ("b", "c", "9m", "10m"), ("a", "b", "17m", "18m
 """Contacts by which b carries data from a to c and later brings the reply back to a."""
 
 
+@pytest.mark.extended
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("contacts", "light", "lifetime"),
     [(FERRY, "5ms", "35m"), (FERRY, "5ms", "12m"), ([("a", "c", "0s", "1h")], "20s", "35m")],

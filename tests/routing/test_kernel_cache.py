@@ -165,6 +165,7 @@ print(before > 0, read() - before)
 """A script that counts the kernels that a router's first routes load after `load_compiled`."""
 
 
+@pytest.mark.long
 def test_the_first_routes_of_a_daemon_load_no_machine_code() -> None:
     """Loading machine code at the first route would block the event loop for 0.7 s."""
     assert run_python(ROOT, FIRST_ROUTES) == "True 0"
@@ -190,5 +191,6 @@ print(plain == paths(), sum(map(bool, plain)) > 1000)
 """A script that searches a mesh of standing links without Numba, and then with it."""
 
 
+@pytest.mark.long
 def test_standing_links_are_searched_without_numba_and_as_by_the_kernel() -> None:
     assert run_python(ROOT, WITHOUT_A_SKY).split() == ["False", "True", "True"]

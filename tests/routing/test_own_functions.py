@@ -182,6 +182,7 @@ def avoid_poles(view, here, to):
 """Source of a rule that returns a whole path through site 30, which relays must follow."""
 
 
+@pytest.mark.long
 def test_packets_go_the_way_of_the_rule(folder: Path) -> None:
     (folder / "mine.py").write_text(PAGE["mine.py"] + DETOUR)
     toml = (folder / "mine.toml").read_text().replace("ping = true\n", "").replace("20s", "6s")
@@ -232,6 +233,7 @@ def avoid_poles(view, here, to):
 """Source of a rule that routes around a neighbour for which packets are queued."""
 
 
+@pytest.mark.long
 def test_a_rule_sees_the_load_of_its_links(folder: Path) -> None:
     (folder / "mine.py").write_text(PAGE["mine.py"] + BY_LOAD)
     toml = (folder / "mine.toml").read_text().replace("ping = true", "rate_hz = RATE")

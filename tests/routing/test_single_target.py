@@ -51,6 +51,7 @@ def queries(draw: st.DrawFn) -> tuple[ContactPlan, int, int, int, Overlay]:
     return plan, draw(site), draw(site), at, Overlay(absent, dead)
 
 
+@pytest.mark.long
 @settings(max_examples=400)
 @given(queries())
 def test_the_search_for_one_target_equals_the_whole_tree(

@@ -41,6 +41,7 @@ def test_a_sticky_path_is_open_and_never_longer_than_the_bound(
     assert ratio.max() <= 1 + bound + 1e-6
 
 
+@pytest.mark.long
 def test_a_wider_bound_means_fewer_changes(best: Timeline) -> None:
     costs = [stickiness_cost(sticky_timeline(best, bound), best) for bound in (0.0, 0.1, 0.3)]
     assert [cost.changes for cost in costs] == sorted((c.changes for c in costs), reverse=True)

@@ -94,6 +94,7 @@ def moving(a: int, b: int, at: int) -> int:
     return 2 + (a + b) % 5 + (at // 3) % 2
 
 
+@pytest.mark.long
 @settings(max_examples=400)
 @given(plans_and_overlays(), st.integers(0, 20))
 def test_next_hops_reach_every_target_at_the_predicted_instant(

@@ -309,6 +309,7 @@ def moving_plans(draw: st.DrawFn) -> ContactPlan:
     return assemble(header, columns, trajectory, trajectory.light_time_ns)
 
 
+@pytest.mark.long
 @settings(max_examples=60)
 @given(moving_plans(), st.sampled_from([DELAY, HOPS, ENERGY]), st.integers(0, 2**32))
 def test_random_contacts_between_moving_satellites(

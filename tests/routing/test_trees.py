@@ -68,6 +68,7 @@ def plans(draw: st.DrawFn) -> ContactPlan:
     return plan_from_contacts(kinds, contacts, FixedLightTimes(0, delays), window=(0, 10))
 
 
+@pytest.mark.long
 @settings(max_examples=400)
 @given(plans(), st.sampled_from([0, 7]))
 def test_trees_against_a_plain_search(plan: ContactPlan, at: int) -> None:
@@ -130,6 +131,7 @@ def test_buckets_are_no_wider_than_the_shortest_link_or_fit_the_ring() -> None:
         assert (longest >> shift_for(1, longest) - 1) + 2 > RING_MAX
 
 
+@pytest.mark.long
 @settings(max_examples=200)
 @given(plans(), st.sampled_from([0, 7]))
 def test_tables_against_trees(plan: ContactPlan, at: int) -> None:

@@ -59,6 +59,7 @@ def test_a_packet_is_in_custody_once_what_it_is_made_of_is_on_disk() -> None:
     assert len(world.node("a").forwarder.view()) == 1
 
 
+@pytest.mark.long
 def test_letters_fare_alike_on_a_heap_and_among_whole_daemons() -> None:
     """Compare the heap and full drivers on a stream of letters whose relay crashes and restarts."""
     document = open_scenario("letters")

@@ -83,6 +83,7 @@ def test_what_is_pushed_at_the_present_instant_comes_behind_what_stands_there(
     assert len(queue) == 0
 
 
+@pytest.mark.long
 def test_the_trace_does_not_depend_on_the_queue() -> None:
     seen = set()
     for kind in (HeapQueue, CalendarQueue):

@@ -27,6 +27,7 @@ from tests.mutants.catching_seeds import SEEDS
 from tests.mutants.hunt import MUTANTS
 
 
+@pytest.mark.extended
 @pytest.mark.long
 def test_every_promise_holds_in_drawn_meshes():
     """Run the seeds that catch planted bugs, without the bugs. `make long` runs 5,000 seeds."""
@@ -38,6 +39,7 @@ def test_every_promise_holds_in_drawn_meshes():
     assert len(never_reached(campaign.reached)) < len(SOMETIMES) // 2
 
 
+@pytest.mark.long
 def test_every_drawn_scenario_reads_back_as_it_was_written():
     for seed in range(100):
         scenario = generate_scenario(seed).scenario
@@ -49,11 +51,13 @@ def test_every_fault_is_drawn_by_some_seed():
     assert drawn == {*FAULTS, *CREDENTIAL_LIES, *IDENTITY_LIES}
 
 
+@pytest.mark.long
 def test_a_seed_draws_and_runs_the_same_again():
     assert generate_scenario(5) == generate_scenario(5)
     assert run_seed(5) == run_seed(5)
 
 
+@pytest.mark.long
 def test_a_planted_bug_is_found_and_shrunk():
     with MUTANTS["acknowledge-before-commit"].plant():
         drawn = generate_scenario(1)
@@ -108,6 +112,7 @@ def test_no_harm_is_done_after_liveness_begins():
         parse_scenario(text)
 
 
+@pytest.mark.long
 def test_a_seed_alone_says_what_it_drew():
     result = CliRunner().invoke(app, ["swarm", "--seeds", "1", "--from", "4", "--jobs", "1"])
     assert result.exit_code == 0, result.output

@@ -22,6 +22,7 @@ SMALL = PlacementWorkload("small", load=0.1, work_s=1.0)
 """A light workload with short shards, which is quick to simulate."""
 
 
+@pytest.mark.long
 def test_meshd_comes_near_the_oracle_and_is_deterministic() -> None:
     best, ours, again = (
         PlacementRun(SMALL, 3, policy).run() for policy in (Oracle, MeshdPolicy, MeshdPolicy)
@@ -86,6 +87,7 @@ class AtHome(BeaconPolicy):
         return home
 
 
+@pytest.mark.long
 def test_a_shard_returned_repeatedly_in_eclipse_finishes_in_sunlight() -> None:
     dark = replace(SMALL, load=0.05, work_s=4.0, crafts=True, night=True)
     assert PlacementRun(dark, 3, AtHome).run().mean_s > dark.work_s

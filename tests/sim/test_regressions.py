@@ -137,6 +137,7 @@ def test_a_holder_whose_lease_went_to_another_is_told_so():
     assert world.node("c").scheduler.runner.view() == ()
 
 
+@pytest.mark.long
 def test_a_job_larger_than_all_queues_waits_for_room():
     """Guard against a busy loop of offers and refusals when all shard queues are full.
 
@@ -155,6 +156,7 @@ def test_a_job_larger_than_all_queues_waits_for_room():
     assert world.events - before < 20_000
 
 
+@pytest.mark.long
 def test_a_job_larger_than_all_queues_survives_a_restart():
     world = cabled("ab")
     world.run_for(12 * SECOND)

@@ -70,6 +70,7 @@ def staged(text: str) -> tuple[str, ...]:
     )
 
 
+@pytest.mark.long
 def test_every_bundled_scenario_can_be_set_up_and_opens_with_its_question():
     assert "quickstart" in bundled_scenarios()
     for path in bundled_scenarios().values():
@@ -342,6 +343,7 @@ def small(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.long
 def test_run_prints_one_json_object_and_the_same_for_the_same_seed(small: Path):
     results = [
         cli.invoke(app, ["run", "--no-out", str(small), "--seed", "3", "--json"]) for _ in range(2)
@@ -356,6 +358,7 @@ def test_run_prints_one_json_object_and_the_same_for_the_same_seed(small: Path):
     assert first["metrics"]["events"] == second["metrics"]["events"]
 
 
+@pytest.mark.long
 def test_exit_codes_tell_unmet_unusable_and_interrupted(
     small: Path, monkeypatch: pytest.MonkeyPatch
 ):
@@ -391,6 +394,7 @@ def test_listings_wrap_and_keep_all_their_text(command: str, columns: int, wides
     assert text.split() == wide.split()
 
 
+@pytest.mark.long
 def test_quickstart_does_as_it_says():
     result = cli.invoke(app, ["run", "--no-out", "quickstart", "--json"])
     summary = json.loads(result.stdout)

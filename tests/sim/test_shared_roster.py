@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from sample_worlds import IDLE, WORKER, iridium, iridium_plan, submit
 
 import protocols
@@ -46,6 +47,7 @@ def test_nothing_that_the_roster_says_is_sent():
         assert len(host.node.gossip._table) == 0
 
 
+@pytest.mark.long
 def test_packets_arrive_when_predicted_and_jobs_complete():
     world = iridium(physics=ALL)
     world.run_for(5 * SECOND)
@@ -74,6 +76,7 @@ def test_one_that_never_launched_is_found_out_by_its_neighbours_and_gets_no_work
     assert len(offered) == 65 and missing not in {found.node for found in offered}
 
 
+@pytest.mark.long
 def test_a_node_killed_and_restarted_is_told_what_it_missed():
     world = iridium(physics=ALL)
     world.run_for(10 * SECOND)

@@ -50,6 +50,7 @@ def test_the_same_seed_gives_the_same_trace():
     assert one.trace.count > 1_000
 
 
+@pytest.mark.long
 def test_another_seed_gives_another_trace():
     assert len({busy(seed).trace.hash for seed in range(3)}) == 3
 
@@ -116,6 +117,7 @@ def test_nodes_joined_only_by_standing_links_route_over_three_hops():
     assert 6 * LIGHT <= (pinged.latency_ns or 0) <= 6 * LIGHT + 6 * MICROSECOND
 
 
+@pytest.mark.long
 def test_latency_is_what_the_router_predicted_and_the_transmission():
     world = iridium()
     world.run_for(5 * SECOND)
@@ -177,6 +179,7 @@ def test_an_outbox_that_overflows_ends_the_link(monkeypatch):
 # --- gossip -----------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_gossip_levels_all_tables_within_two_seconds():
     world = iridium()
     world.run_for(2 * SECOND)

@@ -24,6 +24,7 @@ from tests.sky.orbit_tables import (
 )
 
 
+@pytest.mark.long
 def test_celestial_frames_against_astropy() -> None:
     at = T0 + np.arange(7, dtype=np.int64) * 13 * HOUR // 7
     states = sgp4_states(LOW, at)

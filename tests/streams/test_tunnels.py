@@ -99,6 +99,7 @@ async def test_a_forward_leads_only_where_it_may_and_ends_with_its_request(tmp_p
         assert "stream" not in str(near.api.events.counts) + str(far.api.events.counts)
 
 
+@pytest.mark.long
 async def test_a_relay_that_dies_with_packets_in_custody_costs_no_byte(tmp_path: Path) -> None:
     async with diamond(tmp_path) as (group, near, far, port):
         far.api.tunnels.expose(ExposeRequest([str(port)]))

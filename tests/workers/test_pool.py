@@ -81,6 +81,7 @@ def worker_processes() -> list[psutil.Process]:
     return [child for child in children if "meshd.workers.child.main" in child.cmdline()]
 
 
+@pytest.mark.long
 async def test_digits_give_the_same_blob_in_every_worker(harness: ExecutorHarness) -> None:
     model = harness.blobs.put((DIGITS / "digits.onnx").read_bytes())
     images = np.load(DIGITS / "images.npy")
@@ -163,6 +164,7 @@ async def test_a_missing_blob_fails_the_run(harness: ExecutorHarness) -> None:
     assert (await harness.outcome(model=Cid("../x"), inputs=(model,))).code == "blob-missing"
 
 
+@pytest.mark.long
 async def test_an_endless_model_is_killed_at_its_wall_limit(harness: ExecutorHarness) -> None:
     model = harness.blobs.put(loop_model())
     data = harness.blobs.put(npy(np.int64(2**50)))
@@ -212,6 +214,7 @@ async def test_a_running_shard_is_stopped_and_a_waiting_one_removed(
     assert len(harness.posted) == 2
 
 
+@pytest.mark.long
 async def test_a_crash_is_reported_and_the_worker_replaced(harness: ExecutorHarness) -> None:
     model = harness.blobs.put(loop_model())
     data = harness.blobs.put(npy(np.int64(2**50)))
@@ -265,6 +268,7 @@ async def test_a_command_sees_no_secrets_and_leaves_nothing(
     assert worker.children(recursive=True) == []
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("script", "code", "message"),
     [
@@ -328,6 +332,7 @@ async def test_a_command_takes_no_more_memory_than_allowed(harness: ExecutorHarn
     assert finished.code == "memory-limit"
 
 
+@pytest.mark.long
 async def test_blobs_stay_while_they_are_used(harness: ExecutorHarness) -> None:
     source = harness.blobs.put(b"x" * 100)
     run = harness.order(
@@ -382,6 +387,7 @@ async def test_a_worker_that_cannot_start_is_reported(
     assert "exit code 7: no library" in finished.message
 
 
+@pytest.mark.long
 async def test_a_machine_out_of_files_fails_a_shard_and_not_the_daemon(
     harness: ExecutorHarness,
 ) -> None:

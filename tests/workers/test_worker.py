@@ -6,6 +6,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from tests import patience
 
 WORKER = [sys.executable, "-P", "-m", "meshd.workers.child.main"]
@@ -35,6 +37,7 @@ def test_a_worker_ends_when_its_daemon_is_gone(tmp_path: Path) -> None:
     assert b"ready" in process.stdout
 
 
+@pytest.mark.long
 def test_malformed_data_on_its_pipe_ends_a_worker(tmp_path: Path) -> None:
     nonsense = b"\x00\x00\x00\x03abc"
     process = subprocess.run(

@@ -265,6 +265,7 @@ def test_a_sleep_to_an_instant_ends_exactly_at_it(instants: list[int], odd: floa
     assert steps == len(instants)
 
 
+@pytest.mark.long
 async def test_a_chain_of_twenty_thousand_sleeps_does_not_drift(sim_clock: SimClock) -> None:
     """Each sleep is rounded up slightly, and these errors must not accumulate."""
     mission = SimMissionClock(sim_clock, EPOCH)

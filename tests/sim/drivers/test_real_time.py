@@ -91,6 +91,7 @@ def codes(outcome: Outcome) -> list[str]:
     return ["" if packet.arrived_at else packet.lost or "held" for packet in outcome.packets]
 
 
+@pytest.mark.extended
 @pytest.mark.long
 def test_three_drivers_decide_alike(homes: Path) -> None:
     document = open_scenario("three-drivers")
@@ -159,6 +160,7 @@ def test_a_process_that_dies_is_named_and_nothing_is_left(homes: Path) -> None:
     assert list(homes.iterdir()) == []
 
 
+@pytest.mark.long
 def test_what_a_daemon_refuses_reaches_whoever_asked() -> None:
     async def lie(mesh: RealMesh, runner: ScenarioRunner) -> None:
         await mesh.act(Tell(nodes="a", lie="forged"))
@@ -190,6 +192,7 @@ def test_a_cut_a_pause_and_a_skew_reach_the_daemons_of_other_processes() -> None
     assert [packet.path for packet in outcome.packets if packet.arrived_at] == [("a", "b", "c")]
 
 
+@pytest.mark.long
 def test_an_error_in_an_experiment_ends_its_processes(homes: Path) -> None:
     async def stumble(mesh: RealMesh, runner: ScenarioRunner) -> None:
         raise InputError("stumbled", "here")
@@ -217,6 +220,7 @@ def test_what_it_cannot_do_is_refused(
     assert caught.value.code == code
 
 
+@pytest.mark.long
 def test_who_falls_behind_is_told_by_how_much_and_what_to_do(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -228,7 +232,14 @@ def test_who_falls_behind_is_told_by_how_much_and_what_to_do(
 # --- signals --------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL, signal.SIGTERM])
+@pytest.mark.parametrize(
+    "number",
+    [
+        signal.SIGINT,
+        pytest.param(signal.SIGKILL, marks=pytest.mark.extended),
+        pytest.param(signal.SIGTERM, marks=pytest.mark.extended),
+    ],
+)
 @pytest.mark.long
 def test_interrupted_it_leaves_no_process_and_no_home(homes: Path, number: signal.Signals) -> None:
     run = [sys.executable, "-m", "sim.cli", "run", "three-drivers", "--driver", "real", "--no-out"]

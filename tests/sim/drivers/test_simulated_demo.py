@@ -58,6 +58,7 @@ def run_once(seed: int, folder: Path) -> Run:
     return Run(found[0], lines, events)
 
 
+@pytest.mark.extended
 @pytest.mark.long
 def test_the_demo_keeps_its_promises_in_simulated_time(tmp_path: Path) -> None:
     run = run_once(1, tmp_path / "one")

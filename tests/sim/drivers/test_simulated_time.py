@@ -89,6 +89,7 @@ def test_packets_and_pings_take_the_light_time_and_no_more() -> None:
     with_mesh(a_line(), body)
 
 
+@pytest.mark.long
 def test_the_real_clock_starts_no_task(monkeypatch: pytest.MonkeyPatch) -> None:
     """The same tasks are spawned as links come and go, whether libp2p's wall clock stops
     or jumps.
@@ -115,6 +116,7 @@ def test_the_real_clock_starts_no_task(monkeypatch: pytest.MonkeyPatch) -> None:
     assert tasks(0.0) == tasks(60.0) != []
 
 
+@pytest.mark.long
 def test_one_seed_is_one_trace_and_another_seed_another() -> None:
     scenario = a_line(
         timeline=(
@@ -134,6 +136,7 @@ def test_one_seed_is_one_trace_and_another_seed_another() -> None:
     assert hashes[0] == hashes[1] != hashes[2]
 
 
+@pytest.mark.long
 def test_a_dead_node_is_gone_a_light_time_later_and_comes_back_on_its_disk() -> None:
     async def body(mesh: SimulatedMesh) -> None:
         await wait(mesh, 3)
@@ -308,6 +311,7 @@ def test_a_skewed_daemon_is_told_another_time_that_never_goes_back() -> None:
     with_mesh(a_line(), body)
 
 
+@pytest.mark.long
 def test_what_a_bad_link_loses_comes_late_and_a_good_one_again_does_not() -> None:
     async def body(mesh: SimulatedMesh) -> None:
         await wait(mesh, 3)

@@ -68,6 +68,7 @@ def runs_in_table(folder: str = "r", *columns: str) -> list[tuple[str, ...]]:
     return [tuple(row[column] for column in (*columns, "seed")) for row in rows]
 
 
+@pytest.mark.long
 def test_tasks_of_an_array_job_fill_one_table() -> None:
     Path("r").mkdir()
     Path("r/slurm-7_1.out").touch()

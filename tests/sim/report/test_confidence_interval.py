@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from math import nan
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -72,6 +73,7 @@ def test_verdicts_are_plain_words():
     assert verdict([nan], [1]) == ""
 
 
+@pytest.mark.long
 @given(st.lists(VALUES, min_size=2, max_size=12))
 def test_an_interval_holds_the_median_and_lies_within_the_values(values: list[float]):
     interval = median_interval(values)

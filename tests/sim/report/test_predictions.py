@@ -102,6 +102,7 @@ def teme_of_satellite(satellite: Satrec, at: Instant) -> tuple[float, float, flo
     return tuple(position)
 
 
+@pytest.mark.long
 def test_predictions_are_straight_light_between_sgp4_positions(real: SavedRun):
     flying = satellites()
     checked = 0
@@ -146,7 +147,7 @@ def transmission_ns(outcome: Outcome, hops: dict[tuple[str, str], int], grounds:
     )
 
 
-@pytest.mark.parametrize("which", ["real", "shell"])
+@pytest.mark.parametrize("which", ["real", pytest.param("shell", marks=pytest.mark.extended)])
 @pytest.mark.long
 def test_what_is_beyond_a_prediction_is_told_in_its_parts(
     which: str, request: pytest.FixtureRequest
@@ -165,7 +166,8 @@ def on_an_open_path(packet: PacketOutcome) -> bool:
     return packet.path == packet.predicted_path and (packet.excess_ns or 0) < 50 * MICROSECOND
 
 
-@pytest.mark.parametrize("which", ["real", pytest.param("shell", marks=pytest.mark.long)])
+@pytest.mark.long
+@pytest.mark.parametrize("which", ["real", pytest.param("shell", marks=pytest.mark.extended)])
 def test_packets_arrive_when_predicted_plus_their_transmission(
     which: str, request: pytest.FixtureRequest
 ):

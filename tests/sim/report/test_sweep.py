@@ -67,6 +67,7 @@ def rows(place: Path) -> list[dict[str, str]]:
         return list(csv.DictReader(file))
 
 
+@pytest.mark.long
 def test_a_sweep_tells_every_run_and_metric(line: Path, tmp_path: Path):
     out = tmp_path / "out"
     sweep(line, *LOSSES, "--jobs", 2, "--out", out)
@@ -102,6 +103,7 @@ def test_a_sweep_shows_letters_and_what_a_script_measured(line: Path, tmp_path: 
     assert row.split()[-1] == "11"
 
 
+@pytest.mark.long
 def test_what_was_run_is_not_run_again_unless_the_scenario_is_another(line: Path, tmp_path: Path):
     out = tmp_path / "out"
     sweep(line, "--seeds", "0..1", "--jobs", 1, "--out", out)
@@ -158,6 +160,7 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
         yield local.scheduler_address
 
 
+@pytest.mark.extended
 @pytest.mark.long
 def test_a_dask_cluster_gives_the_same_table(line: Path, tmp_path: Path, cluster: str):
     script = tmp_path / "extra.py"
@@ -172,6 +175,7 @@ def test_a_dask_cluster_gives_the_same_table(line: Path, tmp_path: Path, cluster
     }
 
 
+@pytest.mark.long
 def test_no_cluster_is_told_with_its_address(line: Path, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("sim.sweep.workers.CONNECT_S", 0.3)
     result = cli.invoke(app, ["sweep", str(line), "--dask", "tcp://127.0.0.1:9"])
@@ -259,6 +263,7 @@ def test_slugs_name_folders_and_tell_settings_apart():
 # --- compare --------------------------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_compare_sets_the_settings_of_a_sweep_side_by_side(line: Path, tmp_path: Path):
     out = tmp_path / "out"
     sweep(line, *LOSSES, "--jobs", 2, "--out", out)
@@ -281,6 +286,7 @@ def test_compare_sets_the_settings_of_a_sweep_side_by_side(line: Path, tmp_path:
     )
 
 
+@pytest.mark.long
 def test_compare_shows_single_runs_and_refuses_what_it_cannot(line: Path, tmp_path: Path):
     for seed in ("1", "2"):
         assert cli.invoke(app, ["run", str(line), "--seed", seed]).exit_code == 0

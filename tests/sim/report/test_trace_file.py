@@ -44,6 +44,7 @@ def run_folder(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     return folder
 
 
+@pytest.mark.long
 def test_the_file_is_what_was_hashed(run_folder: Path):
     data = gzip.decompress((run_folder / TRACE_FILE).read_bytes())
     trace_hash = json.loads((run_folder / "result.json").read_text())["trace_hash"]
@@ -52,6 +53,7 @@ def test_the_file_is_what_was_hashed(run_folder: Path):
     assert instants == sorted(instants)
 
 
+@pytest.mark.long
 def test_a_packet_can_be_followed_in_it(run_folder: Path):
     everything = cli.invoke(app, ["trace", str(run_folder)]).stdout.splitlines()
     assert sum(" >PayloadArrived " in line for line in everything) == 3
@@ -62,6 +64,7 @@ def test_a_packet_can_be_followed_in_it(run_folder: Path):
     assert any("<FrameReceived link 1: Packet(" in line for line in lines)
 
 
+@pytest.mark.long
 def test_a_damaged_trace_is_refused_wherever_it_is_cut(run_folder: Path):
     path = run_folder / TRACE_FILE
     data = path.read_bytes()
