@@ -163,8 +163,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     computation.
     """
     blobs_max_mb: Annotated[int, Meta(ge=1)] | None = None
-    """Disk space for blobs, in MB. Defaults to half of the free space at startup, but at least
-    2,048.
+    """Disk space for blobs, in MiB. Defaults to half of the space that would be free without
+    them at startup, but at least 2,048.
     """
     metrics: Text = ""
     """HOST:PORT at which Prometheus can scrape `/metrics`, without authentication. Disabled by

@@ -142,7 +142,9 @@ def parse_instant(text: str) -> Instant:
 
 
 def parse_epoch(text: str) -> tuple[Instant, Instant | None]:
-    """Parse `MISSION[@REAL]` into the mission epoch and its real-time anchor, or None if omitted.
+    """Parse `MISSION[@REAL]` into the mission epoch and its real-time anchor.
+
+    The anchor is None if `@REAL` is omitted.
 
     Raises:
         InputError: "bad-time" if either part is not an ISO 8601 time with a time zone.

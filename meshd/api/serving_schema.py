@@ -90,7 +90,7 @@ class ReplicaRow(msgspec.Struct):
     place: str
     """The place or node that the replica serves; empty for a replica that is leaving."""
     switch_at: str | None
-    """Time at which a successor takes over; null for other roles."""
+    """Time at which this replica takes over if its role is "successor", and otherwise null."""
     busy: float
     """Fraction of time that the replica spent computing since its previous report, from 0 to 1."""
     batches: bool | None

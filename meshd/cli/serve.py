@@ -65,7 +65,8 @@ Name = Annotated[
     str,
     typer.Option(
         "--name",
-        help="Name by which clients request the model. Default: the name of its file or folder.",
+        help="Name by which clients request the model. Default: the name of its folder, or of its "
+        "file without .onnx.",
     ),
 ]
 Radius = Annotated[

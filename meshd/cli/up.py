@@ -104,9 +104,9 @@ CraftFlag = Annotated[
     Text,
     _flag(
         "--craft",
-        help="Spacecraft whose battery and temperature are simulated: odc, ai1, cubesat, bench, "
-        "or none for mains power. Append :cone to model the penumbra, as in odc:cone. Default: "
-        "none.",
+        help="Spacecraft whose battery and temperature are simulated: odc (a data centre of "
+        "100 kW), ai1 (SpaceX's design of 120 kW), cubesat, bench, or none for mains power. Append "
+        ":cone to model the penumbra, as in odc:cone. Default: none.",
     ),
 ]
 AcceleratorFlag = Annotated[
@@ -247,8 +247,8 @@ BlobsFlag = Annotated[
     Number,
     _flag(
         "--blobs-max-mb",
-        help="Disk space for stored files (blobs), in MB. Default: half of the free disk space, "
-        "and at least 2048.",
+        help="Disk space for stored files (blobs), in MiB. Default: half of the space that would "
+        "be free without them, and at least 2048.",
     ),
 ]
 MetricsFlag = Annotated[

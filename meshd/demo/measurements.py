@@ -101,7 +101,7 @@ class CostFacts(msgspec.Struct, frozen=True):
 
 
 class JobFacts(msgspec.Struct, frozen=True):
-    """The outcome of the demo's job, during which one satellite is killed."""
+    """The outcome of the demo's job, and of the attempt to kill a satellite while it runs."""
 
     shards: int
     completed: int

@@ -203,7 +203,7 @@ class SimClock(trio.abc.Clock, trio.abc.Instrument):
 
 
 class SimMissionClock(MissionClock):
-    """A mission clock driven by a `SimClock`, which reads `epoch` when it is created.
+    """A mission clock that starts at `epoch` and advances with a `SimClock`.
 
     It is exact to the nanosecond.
     """
