@@ -40,7 +40,7 @@ run: setup ## Run the demo: a constellation of daemons and a job that loses a sa
 	$(BIN)/meshd demo $(ARGS)
 
 test: setup ## Run the quick tests (ARGS='-k custody' selects some)
-	$(PYTEST) -m 'not long' $(ARGS)
+	$(PYTEST) -m 'not long' --durations 5 $(ARGS)
 
 test-long: setup ## Run the long tests: real time, planted bugs, the manual's commands
 	$(PYTEST) -m 'long and not extended' $(ARGS)
