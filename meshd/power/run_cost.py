@@ -11,20 +11,23 @@ from meshd.power.sunlight import SunlightProfiles
 # placement without penalties, the mean completion time is the same and batteries supply 12 percent
 # less energy. 17.5 instead of 42 percent of the nodes fall below their charge floor, and nodes are
 # throttled for 1.1 instead of 7.5 percent of the time.
-DARK_FACTOR = 0.2
-"""Penalty for running in eclipse, as a fraction of the work (at speed 1) that is done there."""
+DARK = 0.2
+"""Penalty for running in eclipse, as a fraction of the work (at speed 1) that is done there.
 
-SCARCE_FACTOR = 20
+Experiments of released versions patch `DARK` and `EMPTY`, so these names must stay.
+"""
+
+SCARCE = 20
 """Rate at which the eclipse penalty grows as the battery reserve falls below `SCARCE_PERCENT`.
 
-The penalty is multiplied by `1 + SCARCE_FACTOR * shortfall`, where the shortfall is a fraction of
+The penalty is multiplied by `1 + SCARCE * shortfall`, where the shortfall is a fraction of
 the battery's capacity.
 """
 
 SCARCE_PERCENT = 15
 """Battery reserve, in percent of capacity above the floor, below which eclipse work costs more."""
 
-EMPTY_FACTOR = 3
+EMPTY = 3
 """Penalty, in multiples of the run time, for ending a run in eclipse with an empty battery."""
 
 EMPTY_PERCENT = 1
@@ -59,9 +62,9 @@ def soft_costs_ns(
     """
     run = finish - begin
     missing = np.maximum(0, SCARCE_PERCENT - charge) / 100
-    cost = DARK_FACTOR * lights.dark_ns(begin, finish) * speed * (1 + SCARCE_FACTOR * missing)
+    cost = DARK * lights.dark_ns(begin, finish) * speed * (1 + SCARCE * missing)
     empty = charge <= EMPTY_PERCENT
     if empty.any():
-        cost += EMPTY_FACTOR * run * (empty & (lights.shares_at(finish) == 0))
+        cost += EMPTY * run * (empty & (lights.shares_at(finish) == 0))
     cost += run * np.maximum(0, temperature_k - HOT_K) / HOT_STEP_K
     return np.rint(cost).astype(np.int64)

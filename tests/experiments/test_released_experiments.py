@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections import Counter
+from collections import Counter, defaultdict
 from pathlib import Path
 
 import pytest
 
+from meshd.power import run_cost
 from protocols.types import SECOND, JobId
 from sim.experiment import load_script, open_scenario, run_experiment
 from sim.scenario.actions import Submit
@@ -55,3 +56,17 @@ def test_a_script_of_a_release_sees_which_shards_run(path: Path) -> None:
     steps: dict[JobId, int] = {}
     watch(world, [job], steps)
     assert steps == {job: 0}
+
+
+@pytest.mark.parametrize("path", scripts_named("follow-the-sun"), ids=script_id)
+def test_a_script_of_a_release_can_turn_off_the_energy_costs(path: Path) -> None:
+    experiment = load_script(path)
+    penalties = []
+
+    def work(world: World) -> dict[str, float]:
+        penalties.append(run_cost.DARK + run_cost.EMPTY)
+        return defaultdict(lambda: 1.0)
+
+    experiment.__globals__["_work"] = work
+    experiment(World(seed=1, start=1_000 * SECOND))
+    assert penalties[0] > 0 == penalties[1]
