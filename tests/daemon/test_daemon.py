@@ -97,7 +97,7 @@ async def test_routes_between_members_cross_no_site_without_a_daemon(group: Daem
     for ends in (RouteEnds("a", "b"), CITIES):
         answer = await a.api.routes.route(ends, RouteQuery(explain=True))
         assert (answer["basis"], answer["path"], answer["explain"]["rides"]) == ("members", [], [])
-        assert "crosses a node that is down" in answer["why"]
+        assert "crosses a node or link that is down" in answer["why"]
     timeline = await a.api.routes.route(RouteEnds("a", "b"), RouteQuery(timeline="5m"))
     assert timeline["unreachable"] == [{"from_s": 0.0, "until_s": 300.0}]
 
