@@ -6,9 +6,11 @@ import gc
 import os
 import signal
 import sys
+from pathlib import Path
 
 import pytest
 from hypothesis import settings
+from xdist.scheduler import LoadFileScheduling
 
 from meshd.adapters.terminal import NO_PROGRESS_VARIABLE
 from meshd.placement import auction
@@ -35,6 +37,27 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
     needs = item.get_closest_marker("linux")
     if needs and (sys.platform != "linux" or "MACOS_PLAYED" in os.environ):
         pytest.skip(f"needs Linux: {needs.args[0]}")
+
+
+class FileScheduling(LoadFileScheduling):
+    """Gives each file to one worker, and all of `tests/cli` to the same one.
+
+    The tests of commands then share one set of daemons, instead of starting a set in each worker.
+    """
+
+    def _split_scope(self, nodeid: str) -> str:
+        return "tests/cli" if nodeid.startswith("tests/cli/") else super()._split_scope(nodeid)
+
+
+def pytest_xdist_make_scheduler(config: pytest.Config, log) -> FileScheduling | None:
+    return FileScheduling(config, log) if config.getvalue("dist") == "loadfile" else None
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    """Spare `make test` the imports of files in which every test is long."""
+    if config.getvalue("markexpr") == "not long" and collection_path.match("test_*.py"):
+        return "\npytestmark = pytest.mark.long\n" in collection_path.read_text("utf-8") or None
+    return None
 
 
 def pytest_collection() -> None:

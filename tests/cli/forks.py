@@ -93,6 +93,7 @@ def _serve(socket_path: str) -> None:
         if not module.name.endswith("__main__"):
             import_module(module.name)
     load_compiled()
+    _load_offline_kernels()
     _build_parser_once()
     gc.freeze()  # Keep the garbage collector of each fork from scanning these objects.
     signal.signal(signal.SIGCHLD, signal.SIG_IGN)
@@ -110,6 +111,17 @@ def _serve(socket_path: str) -> None:
                 _run_request(connection)
             connection.close()
     shutil.rmtree(Path(socket_path).parent, ignore_errors=True)
+
+
+def _load_offline_kernels() -> None:
+    """Answer two questions without a daemon, so that no fork has to load their kernels again."""
+    from meshd.offline import OfflineSource, offline_routes
+    from meshd.routing.query import RouteQuery
+
+    iridium = OfflineSource("iridium", link=["min_elevation_deg=8.2"])
+    for timeline in (None, "1m"):
+        query = RouteQuery(at="2026-01-01T00:00:00Z", timeline=timeline)
+        offline_routes([("London", "Sydney")], (), [iridium], query)
 
 
 def _build_parser_once() -> None:

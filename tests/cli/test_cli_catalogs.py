@@ -43,6 +43,7 @@ def catalog(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.long
 def test_bad_element_sets_are_reported_and_the_rest_is_used(catalog: Path) -> None:
     lines = catalog.read_text().splitlines()
     lines[4] = lines[4][:50]

@@ -44,6 +44,7 @@ def test_the_version_is_a_flag_too() -> None:
     assert meshd("--version").out == f"meshd {installed_version()}\n"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("shell", SCRIPTS)
 def test_a_shell_completes_the_name_of_a_node(shell: str, mesh: Homes, tmp_path: Path) -> None:
     if shutil.which(shell) is None:

@@ -94,6 +94,7 @@ INPUTS: dict[str, tuple[Callable[[Client], object], str]] = {
 """Bad requests by description, each with the error code that it must produce."""
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("name", INPUTS, ids=lambda name: f"{name}: {INPUTS[name][1]}")
 def test_a_bad_input_has_a_code(daemons: Homes, name: str) -> None:
     call, code = INPUTS[name]

@@ -128,6 +128,7 @@ def test_what_a_command_puts_out_stays_as_it_is_at_any_sink(mesh: Homes, tmp_pat
         assert (tmp_path / name).read_bytes() == 2 * (tmp_path / "a.npz").read_bytes()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("body", "code"),
     [

@@ -32,6 +32,7 @@ def problems(home: Path) -> list[str]:
     return [problem["code"] for problem in meshd("status", "--json", home=home).json["problems"]]
 
 
+@pytest.mark.long
 def test_a_closed_node_stays_closed_from_any_folder(
     homes: list[Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -53,6 +54,7 @@ def test_a_closed_node_stays_closed_from_any_folder(
     assert (home / "config.toml").read_text().startswith("# the gateway\nslots = 2  # one core")
 
 
+@pytest.mark.long
 def test_a_free_port_of_a_short_address_is_taken_again(homes: list[Path]) -> None:
     before = up(homes[0], "--listen", "127.0.0.1:0")["addresses"]
     meshd("down", home=homes[0])
@@ -66,6 +68,7 @@ def test_a_start_that_fails_is_not_remembered(homes: list[Path]) -> None:
     assert not (homes[0] / "config.toml").exists()
 
 
+@pytest.mark.long
 def test_settings_are_set_shown_and_unset(tmp_path: Path) -> None:
     (tmp_path / "config.toml").write_text("slotz = 4\n")
     for words in (

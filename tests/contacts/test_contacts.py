@@ -359,6 +359,7 @@ def test_overlapping_windows_agree(iridium: Sky) -> None:
         assert early.light_time_ns(1, 70, at) == late.light_time_ns(1, 70, at)
 
 
+@pytest.mark.long
 def test_nearest_joins_a_shell_without_its_slots() -> None:
     import networkx
 

@@ -56,6 +56,7 @@ def ground_points(plan: ContactPlan, at: Instant) -> list[GroundStation]:
     return [GroundStation("", *point) for point in zip(latitude, longitude, strict=True)]
 
 
+@pytest.mark.long
 def test_satellites_over_a_region_are_within_its_great_circle_radius(plan: ContactPlan) -> None:
     geocentric_deg = math.degrees(
         math.atan(math.tan(math.radians(51.5)) * (1 - 1 / 298.257223563) ** 2)

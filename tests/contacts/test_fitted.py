@@ -41,6 +41,7 @@ def random_instants(plan: ContactPlan, count: int, seed: int = 1) -> list[Instan
     return [rng.randrange(plan.start, plan.end) for _ in range(count)]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("isl", ["fitted", "nearest"])
 @pytest.mark.parametrize("terminals", [2, 3, 4])
 def test_no_satellite_needs_more_terminals_than_it_has(

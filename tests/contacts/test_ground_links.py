@@ -102,6 +102,7 @@ def test_the_satellite_in_view_for_longest_is_held_until_it_sets(sky: Sky) -> No
     assert sets > 10
 
 
+@pytest.mark.long
 def test_no_station_holds_more_links_than_antennas(sky: Sky) -> None:
     for ground in ("highest", "longest"):
         plan = plan_of(sky, ground, 2)

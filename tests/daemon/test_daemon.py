@@ -140,6 +140,7 @@ async def test_an_accepted_job_survives_a_restart_of_its_daemon(group: DaemonGro
     assert len(rows) == 6
 
 
+@pytest.mark.long
 async def test_digits_run_on_the_neighbour(group: DaemonGroup) -> None:
     a = await group.up("a", Config(name="a", slots=0))
     b = await group.up("b")

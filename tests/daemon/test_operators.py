@@ -235,6 +235,7 @@ async def test_a_manoeuvre_spreads_by_gossip_and_changes_every_plan(
     await until(lambda: sky_of(d) == after)
 
 
+@pytest.mark.long
 async def test_an_operator_publishes_for_its_own_satellites(fast_group: DaemonGroup) -> None:
     acme = operator(fast_group, "acme", SETS[0].name)
     rival = operator(fast_group, "rival", SETS[1].name)

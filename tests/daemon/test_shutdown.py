@@ -17,6 +17,7 @@ from tests import patience
 from tests.daemon.conftest import DaemonGroup, until
 
 
+@pytest.mark.long
 async def test_a_daemon_that_stops_returns_its_shards_and_counts_as_left(
     group: DaemonGroup,
 ) -> None:

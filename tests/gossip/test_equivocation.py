@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from itertools import combinations, permutations
 
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
@@ -41,6 +42,7 @@ def test_of_two_statements_under_one_number_all_keep_the_same() -> None:
         assert [statement.body for statement in machine.view()] == [presence("there")]
 
 
+@pytest.mark.long
 @settings(max_examples=60, deadline=None)
 @given(st.data())
 def test_an_equivocating_author_splits_no_mesh(data: st.DataObject) -> None:

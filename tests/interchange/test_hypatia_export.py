@@ -104,6 +104,7 @@ def test_following_the_states_hop_by_hop_gives_hypatias_paths(folder: Path) -> N
             assert found_paths[ends][at] == path, (ends, at)
 
 
+@pytest.mark.long
 def test_states_are_complete_and_name_the_right_interfaces(folder: Path) -> None:
     isls = [tuple(map(int, row)) for row in rows(folder / "isls.txt", " ")]
     port: dict[tuple[int, int], int] = {}

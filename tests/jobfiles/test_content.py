@@ -15,6 +15,7 @@ from meshd.jobfiles.content import Content
 from meshd.jobfiles.split_input import split_lines, split_rows
 
 
+@pytest.mark.long
 @given(st.lists(st.text("a\r\n", max_size=5).map(str.encode)), st.integers(1, 6))
 def test_lines_are_those_of_splitlines_wherever_chunks_end(
     chunks: list[bytes], shards: int

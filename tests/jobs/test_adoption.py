@@ -42,6 +42,7 @@ def check_recovery(world: World) -> None:
     world.check_liveness()
 
 
+@pytest.mark.long
 def test_runs_continue_under_the_next_leader() -> None:
     world = ring()
     job = submit_long(world)
@@ -71,6 +72,7 @@ def test_runs_continue_when_their_leader_is_soon_back(down_s: int, guardian_coun
     assert not world.recorder.jobs[job].reports["taken-over"]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("cut", [False, True])
 def test_a_returning_old_leader_stops_no_run(cut: bool) -> None:
     """The old leader was down or partitioned while another node was elected, and then returns."""
@@ -108,6 +110,7 @@ def test_outputs_that_other_shards_take_are_not_computed_again() -> None:
     check_recovery(world)
 
 
+@pytest.mark.long
 def test_a_checkpoint_reaches_the_next_leader() -> None:
     world = ring()
     job = submit_long(world, shards=PAIR[:1], limits=Limits(wall_s=1_000, checkpoint_s=30.0))

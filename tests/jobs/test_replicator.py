@@ -87,6 +87,7 @@ def test_a_job_whose_record_is_many_messages_outlives_the_daemon_that_accepted_i
     assert status(world, job) is JobStatus.COMPLETED
 
 
+@pytest.mark.long
 def test_results_are_delivered_while_more_arrive() -> None:
     world = ring(delay_ns=200 * MILLISECOND)
     shards = tuple(ShardSpec(command=(str(number),)) for number in range(150))
@@ -127,6 +128,7 @@ def test_a_job_for_a_sink_that_is_already_lost_completes() -> None:
     assert world.name_of(view.sink) == "a"
 
 
+@pytest.mark.long
 def test_a_restarted_sink_receives_its_results() -> None:
     world = ring()
     job = submit(world, "a", "a", estimate_s=30.0)

@@ -120,6 +120,7 @@ def test_a_stopped_service_leaves_its_last_state_and_nothing_else() -> None:
     assert [view.job for view in world.node("London").scheduler.coordinator.view()] == [row.maker]
 
 
+@pytest.mark.long
 def test_a_service_without_a_region_stays_where_it_is() -> None:
     world = service_world(region=None)
     world.run_for(3 * MINUTE)

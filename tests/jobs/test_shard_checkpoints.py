@@ -167,6 +167,7 @@ def test_a_resumed_shard_ends_sooner_than_one_started_anew(restarts: bool) -> No
     world.check_liveness()
 
 
+@pytest.mark.long
 def test_a_shard_resumes_though_its_holder_and_the_leader_are_lost_together() -> None:
     world = ring()
     job = submit_long(world, guardians=5, sink="d")

@@ -155,6 +155,7 @@ def too_much(info: inspect.Type) -> Any:
     return None
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(("name", "kind"), MESSAGES)
 @settings(max_examples=20)
 @given(data=st.data())

@@ -115,6 +115,7 @@ def test_a_saved_plan_is_the_plan_of_today(release: Path) -> None:
     assert changed["changes"] == {"gone": 0, "fresh": 0, "moved": 0, "moved_median_s": None}
 
 
+@pytest.mark.long
 def test_a_continued_sweep_repeats_the_runs_of_another_release(release: Path, tmp_path: Path):
     sweep = shutil.copytree(release / "sweep", tmp_path / "sweep")
     scenario = str(release.parent / "three.toml")

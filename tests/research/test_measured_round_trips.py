@@ -109,6 +109,7 @@ def test_a_wrong_file_is_refused_with_its_cause(text: str, expected: str, tmp_pa
         read(text, tmp_path)
 
 
+@pytest.mark.long
 def test_validation_finds_what_was_added_to_the_prediction(meshsim: Callable[..., Any]) -> None:
     places = ("--terminal", "Madrid", "--pop", "London", "--stations", "Paris", *IRIDIUM)
     Path("ends.csv").write_text(f"timestamp,rtt,uplink\n{AT},50,1\n{AT + 299},50,1\n")

@@ -65,6 +65,7 @@ def test_a_sweep_is_frames_and_figures(meshsim: Callable[..., Any]) -> None:
         _ = sweep.packet
 
 
+@pytest.mark.long
 def test_a_study_is_frames_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     record = StudyRecord("traffic", "meshsim traffic", {}, {}, {}, study_versions())
     table = {"source": ["=1+1", "007"], "rtt_ms": [1.5, np.nan]}

@@ -227,6 +227,7 @@ def sparse_plans_and_overlays(draw: st.DrawFn) -> tuple[ContactPlan, Overlay]:
     return plan, Overlay(frozenset(rng.sample(range(n), rng.randrange(2))), dead, standing)
 
 
+@pytest.mark.long
 @settings(max_examples=300)
 @given(sparse_plans_and_overlays(), st.sampled_from([0, 0, 1_000_000, 20_000_000_000]))
 def test_kernels_agree_with_the_plain_search(

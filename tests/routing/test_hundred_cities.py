@@ -16,6 +16,8 @@ from meshd.sky import great_circle_km, sky_from_preset
 from meshd.sky.hypatia_presets import HYPATIA_EPOCH, hypatia_stations
 from protocols.types import SECOND, SPEED_OF_LIGHT_KM_S
 
+pytestmark = pytest.mark.long
+
 STEP = 5 * SECOND
 """Interval at which round-trip times are sampled."""
 
@@ -77,7 +79,6 @@ NAMES = ("hypatia:kuiper_630", "hypatia:starlink_550", "hypatia:telesat_1015")
 """The presets that reproduce Hypatia's three constellations."""
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("name", NAMES)
 def test_most_pairs_stay_under_twice_the_geodesic(name: str) -> None:
     # Kassing et al., IMC 2020: more than 80% of the pairs, for each of the three.

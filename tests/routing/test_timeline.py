@@ -237,6 +237,7 @@ def sky_timeline(name: str, objective: Objective = DELAY) -> Timeline:
     return timeline_of(plan, ends, (T0, T0 + length), objective)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     "name", [pytest.param(name, marks=[pytest.mark.long] * (name != "iridium")) for name in SKIES]
 )

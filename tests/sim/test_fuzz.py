@@ -46,6 +46,7 @@ def test_every_drawn_scenario_reads_back_as_it_was_written():
         assert parse_scenario(to_toml(scenario)) == scenario
 
 
+@pytest.mark.long
 def test_every_fault_is_drawn_by_some_seed():
     drawn = set().union(*(generate_scenario(seed).faults for seed in range(100)))
     assert drawn == {*FAULTS, *CREDENTIAL_LIES, *IDENTITY_LIES}

@@ -34,6 +34,8 @@ from sim.drivers.environment import SimulatedEnvironment
 from sim.replay import Divergence, ReplayResult
 from sim.replay import replay_recording as replayed
 
+pytestmark = pytest.mark.long
+
 CITIES = ("London", "Sydney")
 """The ground stations of the recorded mesh."""
 
@@ -103,7 +105,6 @@ def events_in(data: bytes) -> list[RecordedEvent]:
     return [entry for entry in read(data) if isinstance(entry, RecordedEvent)]
 
 
-@pytest.mark.long
 def test_every_node_of_a_mesh_replays_the_same(recordings: dict[str, bytes]) -> None:
     verdicts = {name: verdict_of(data) for name, data in recordings.items()}
     assert {v.difference for v in verdicts.values()} == {None}
@@ -253,7 +254,6 @@ def test_another_seed_is_found(london: bytes) -> None:
     assert not verdict_of(MAGIC + BlockWriter().block(b"".join(map(frame_entry, entries)))).same
 
 
-@pytest.mark.long
 def test_cut_anywhere_it_replays_up_to_the_cut(london: bytes) -> None:
     whole = rewritten(london, 0)
     counts = []

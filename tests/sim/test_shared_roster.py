@@ -36,6 +36,7 @@ def spoken(world: World) -> list[Records | Digest]:
     return found
 
 
+@pytest.mark.long
 def test_nothing_that_the_roster_says_is_sent():
     world = iridium(physics=ALL)
     said = spoken(world)
@@ -61,6 +62,7 @@ def test_packets_arrive_when_predicted_and_jobs_complete():
     assert len(holders) > 6
 
 
+@pytest.mark.long
 def test_one_that_never_launched_is_found_out_by_its_neighbours_and_gets_no_work():
     world = World(1, iridium_plan(), physics=ALL)
     world.add_sites(WORKER, IDLE)

@@ -43,6 +43,7 @@ def busy(seed: int, queue: EventQueue | None = None) -> World:
 # --- one seed, one trace ----------------------------------------------------------------------
 
 
+@pytest.mark.long
 def test_the_same_seed_gives_the_same_trace():
     one = busy(7)
     other = busy(7)

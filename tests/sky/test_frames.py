@@ -36,6 +36,7 @@ def test_celestial_frames_against_astropy() -> None:
     assert velocities == pytest.approx(states[:, 3:], abs=2e-6)
 
 
+@pytest.mark.long
 def test_earth_fixed_frames_against_astropy_without_polar_motion() -> None:
     at = T0 + np.arange(5, dtype=np.int64) * HOUR
     states = sgp4_states(LOW, at)

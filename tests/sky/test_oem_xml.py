@@ -41,6 +41,7 @@ def notations(tmp_path: Path) -> tuple[str, str]:
     return kvn.read_text(), xml.read_text()
 
 
+@pytest.mark.long
 def test_both_notations_give_the_same_states(notations: tuple[str, str]) -> None:
     kvn, xml = notations
     assert format_of(xml)[0].name == "OEM in XML"

@@ -235,6 +235,7 @@ def test_satellites_of_one_name_get_their_numbers_as_suffix() -> None:
     assert sky.names == ("DEB-25544", "DEB-5")
 
 
+@pytest.mark.long
 @needs_shared
 def test_the_real_catalogue_loads_whole() -> None:
     catalog = parse_catalog((SHARED / "catalog/starlink-2025-09-23.tle").read_text())

@@ -39,6 +39,7 @@ from tests.sky.orbit_tables import (
 )
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("covariance", [True, False])
 def test_an_operators_file_is_read_in_the_frame_of_2000(covariance: bool) -> None:
     from skyfield.framelib import ICRS_to_J2000

@@ -73,6 +73,7 @@ async def echoed(stream: trio.SocketStream, data: bytes) -> bytes:
         return b"".join([part async for part in stream])
 
 
+@pytest.mark.long
 async def test_a_forward_leads_only_where_it_may_and_ends_with_its_request(tmp_path: Path) -> None:
     async with diamond(tmp_path) as (group, near, far, port):
         async with aclosing(near.api.tunnels.forward(ForwardRequest(f"0:far:{port}"))) as rows:

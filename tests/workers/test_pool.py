@@ -118,6 +118,7 @@ async def test_arrays_by_name_and_the_only_input(harness: ExecutorHarness) -> No
         assert harness.arrays(finished)["y"].tolist() == [-1, 2]
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("model", "data", "code"),
     [

@@ -143,6 +143,7 @@ async def test_arguments_follow_the_name(harness: ExecutorHarness) -> None:
     assert output_of(harness, finished) == b"main.wasm\0two\0words"
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("module", "fields", "code"),
     [

@@ -14,6 +14,7 @@ WORKER = [sys.executable, "-P", "-m", "meshd.workers.child.main"]
 """The command line that starts a worker process."""
 
 
+@pytest.mark.long
 def test_a_worker_imports_no_network_and_no_keys() -> None:
     program = "import sys, meshd.workers.child.main; print(*sys.modules)"
     process = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
@@ -29,6 +30,7 @@ def test_a_worker_imports_no_network_and_no_keys() -> None:
     }
 
 
+@pytest.mark.long
 def test_a_worker_ends_when_its_daemon_is_gone(tmp_path: Path) -> None:
     process = subprocess.run(
         WORKER, input=b"", capture_output=True, timeout=patience.HUNG_S, cwd=tmp_path

@@ -78,6 +78,7 @@ def test_tasks_of_an_array_job_fill_one_table() -> None:
     assert json.loads(Path("r/summary.json").read_text())["runs"] == 3
 
 
+@pytest.mark.long
 def test_folders_that_are_copied_together_are_one_sweep() -> None:
     sweep("0..1")
     sweep("1..2", out="there")

@@ -30,6 +30,8 @@ from sim.report.run_folder import FinishedRun, SavedRun, read_record, read_run, 
 from sim.report.run_report import report_of, run_plots
 from sim.report.units import format_number, unit_of
 
+pytestmark = pytest.mark.long
+
 SMALL = """
 name = "small"
 question = "Do packets <b>arrive</b> & a job's shards?"
@@ -122,7 +124,6 @@ class Page(HTMLParser):
         self.text += data
 
 
-@pytest.mark.long
 def test_the_page_needs_nothing_but_itself(folder: Path):
     text = (folder / "report.html").read_text(encoding="utf-8")
     page = Page(text)
@@ -188,7 +189,6 @@ def test_a_folder_is_read_back_as_it_was_written(run: FinishedRun, folder: Path)
     assert json.loads((folder / "result.json").read_text())["versions"]["meshd"]
 
 
-@pytest.mark.long
 def test_a_figure_that_there_is_none_of_is_null_and_comes_back_as_nan(tmp_path: Path):
     path = tmp_path / "quiet.toml"
     path.write_text(SMALL.replace("count = 20", "count = 0"), encoding="utf-8")
@@ -232,7 +232,6 @@ def test_a_damaged_folder_is_refused_with_what_to_do(run: FinishedRun, tmp_path:
         read_run(tmp_path / "run")
 
 
-@pytest.mark.long
 def test_what_no_one_has_thought_of_yet_is_drawn_with_its_unit(run: FinishedRun):
     start = run.outcome.start
     times = [start + second * SECOND for second in range(4)]
@@ -248,7 +247,6 @@ def test_what_no_one_has_thought_of_yet_is_drawn_with_its_unit(run: FinishedRun)
     assert "Heat w, W" in page.text
 
 
-@pytest.mark.long
 def test_a_laboratory_and_an_empty_run_have_a_page_too(tmp_path: Path):
     path = tmp_path / "bare.toml"
     path.write_text(
@@ -317,7 +315,6 @@ def small(tmp_path: Path) -> Path:
     return path
 
 
-@pytest.mark.long
 def test_run_leaves_a_folder_and_says_where(small: Path, tmp_path: Path):
     result = cli.invoke(app, ["run", str(small), "--json"])
     assert result.exit_code == 0
@@ -334,7 +331,6 @@ def test_run_leaves_a_folder_and_says_where(small: Path, tmp_path: Path):
     assert [path.name for path in Path("runs").iterdir()] == ["small-heap-1"]
 
 
-@pytest.mark.long
 def test_run_takes_a_word_of_the_scenario_otherwise(small: Path):
     result = cli.invoke(
         app, ["run", str(small), "--set", "packets[0].count=3", "--no-out", "--json"]
@@ -347,7 +343,6 @@ def test_run_takes_a_word_of_the_scenario_otherwise(small: Path):
     assert "a run takes one value for link.loss" in result.stderr
 
 
-@pytest.mark.long
 def test_plot_draws_the_report_again_and_one_figure_alone(folder: Path, tmp_path: Path):
     before = (folder / "report.html").read_bytes()
     (folder / "report.html").unlink()
