@@ -20,5 +20,6 @@ The scheduler decides where work runs:
     group, and `serving` places the replicas of served models.
 
 `node` joins the network, the router and the scheduler into one sans-I/O state machine, which takes
-the events of `core` and returns its effects. `recording` saves them for replay.
+the events of `core` and returns its effects. `recording` saves them for replay. Only `streams` and
+`serving` stay outside the node: the daemon drives them as applications on top of it.
 """
