@@ -241,6 +241,7 @@ def test_shells_without_slots_become_one_mesh(preset: str) -> None:
     assert figures.acquisitions_per_satellite_hour < 0.4
 
 
+@pytest.mark.extended
 @needs_shared
 @pytest.mark.long
 def test_starlink_meets_the_goals_of_topology(starlink: Sky) -> None:

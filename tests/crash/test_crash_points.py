@@ -151,6 +151,7 @@ def survey(
     return counts, faults
 
 
+@pytest.mark.extended
 @pytest.mark.long
 def test_no_crash_point_loses_acknowledged_data(
     recorder: Path, tmp_path: Path, memory: Path

@@ -112,7 +112,9 @@ def test_the_demo_heals_what_is_failed_by_hand(browser: Browser, tmp_path: Path)
             assert max(map(len, meshd(command, home=tmp_path / "London").out.splitlines())) <= 100
 
 
-@pytest.mark.parametrize("satellites", [72, 1_584, 10_000])
+@pytest.mark.parametrize(
+    "satellites", [72, 1_584, pytest.param(10_000, marks=pytest.mark.extended)]
+)
 def test_a_sky_moves_and_answers(
     browser: Browser, tmp_path: Path, satellites: int, record_property: Callable
 ) -> None:

@@ -26,11 +26,14 @@ from tests.docs.blocks import BLOCKS, ROOT, Block, Step, blocks_in
 PAGES = sorted({block.page for block in BLOCKS if block.steps and not block.not_run})
 MARKS = {
     "docs/guide/routes.md": [pytest.mark.extended],
+    "docs/guide/sky.md": [pytest.mark.extended],
+    "docs/research/own-algorithms.md": [pytest.mark.extended],
+    "docs/research/paper.md": [pytest.mark.extended],
     "docs/simulation/drivers.md": [pytest.mark.extended, pytest.mark.alone],
     "docs/simulation/faults.md": [pytest.mark.extended],
     "docs/simulation/scenarios.md": [pytest.mark.extended],
 }
-"""The pages that take a minute or more. Real daemons fall behind unless they run alone."""
+"""The pages that take about a minute. Real daemons fall behind unless they run alone."""
 ERROR = re.compile(r"^meshd: .* (\[[a-z-]+\])$", re.MULTILINE)
 EXACT = re.compile(r"(cat|python) |meshd (route|links|region show) .*--(at|from) 20")
 """Commands that print the same each time."""

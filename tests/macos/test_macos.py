@@ -20,7 +20,7 @@ from meshd.examples import DIGITS
 from tests import patience
 from tests.cli.conftest import MESHD
 
-pytestmark = pytest.mark.long
+pytestmark = [pytest.mark.long, pytest.mark.extended]
 
 IMITATION = {"PYTHONPATH": str(Path(__file__).with_name("imitation"))}
 ENVIRONMENT = os.environ | (IMITATION if sys.platform == "linux" else {})
@@ -71,7 +71,6 @@ def test_the_imitation_is_in_force() -> None:
     assert run(sys.executable, "-c", script) == "darwin False"
 
 
-@pytest.mark.extended
 def test_the_demo_runs_and_stays_until_ctrl_c(tmp_path: Path) -> None:
     command = [*MESHD, "demo", "--keep", "--json", "--homes", tmp_path]
     with subprocess.Popen(command, env=ENVIRONMENT, stdout=subprocess.PIPE) as demo:

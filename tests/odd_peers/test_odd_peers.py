@@ -30,8 +30,14 @@ SEED = 1
 UNCHECKED = WorldOptions(check_invariants=False)
 
 
+def tiered(kind: type):
+    """Return `kind` as a parameter. A job's row has so many fields that it takes a minute."""
+    marks = [pytest.mark.extended] if kind.__name__ == "JobRow" else []
+    return pytest.param(kind, marks=marks, id=kind.__name__)
+
+
 @pytest.mark.long
-@pytest.mark.parametrize("kind", TYPES, ids=lambda kind: kind.__name__)
+@pytest.mark.parametrize("kind", [tiered(kind) for kind in TYPES])
 def test_no_alteration_of_a_message_ends_a_node(kind: type) -> None:
     sample = samples(SEED)[kind]
     taken, refused = altered(sample, SEED)

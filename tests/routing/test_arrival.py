@@ -436,6 +436,7 @@ def test_every_daemon_reaches_every_satellite(source: int) -> None:
     assert earliest_arrival(plan, source, T0).reached() == tuple(range(plan.n_sites))
 
 
+@pytest.mark.extended
 @pytest.mark.long
 def test_links_of_metres_and_of_light_minutes_in_one_plan() -> None:
     """Buckets shrink to the shortest hop, and hops too long for the ring go to the heap."""

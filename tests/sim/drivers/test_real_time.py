@@ -107,6 +107,7 @@ def test_three_drivers_decide_alike(homes: Path) -> None:
     assert list(homes.iterdir()) == []
 
 
+@pytest.mark.extended
 @pytest.mark.long
 def test_partition_outage_and_restart_at_five_times_the_speed(homes: Path) -> None:
     def sends(at: int) -> tuple[Action, ...]:
