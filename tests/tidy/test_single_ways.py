@@ -3,16 +3,11 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import pytest
+from source_files import SOURCES, name_of, text_of
 
-ROOT = Path(__file__).parents[2]
-SOURCES = {
-    str(path.relative_to(ROOT)): path.read_text(encoding="utf-8")
-    for package in ("meshd", "protocols", "sim")
-    for path in (ROOT / package).rglob("*.py")
-}
+TEXTS = {name_of(path): text_of(path) for path in SOURCES}
 
 OWN_TEXTS = (
     "meshd/api/socket_path.py",
@@ -59,7 +54,5 @@ WAYS = {
 
 @pytest.mark.parametrize("pattern", WAYS)
 def test_there_is_no_other_way(pattern: str) -> None:
-    assert {name for name, text in SOURCES.items() if re.search(pattern, text)} == set(
-        WAYS[pattern]
-    )
-    assert [name for name, used in WAYS[pattern].items() if used not in SOURCES[name]] == []
+    assert {name for name, text in TEXTS.items() if re.search(pattern, text)} == set(WAYS[pattern])
+    assert [name for name, used in WAYS[pattern].items() if used not in TEXTS[name]] == []

@@ -6,9 +6,9 @@ import ast
 
 import pytest
 import wording_rules as rules
-from source_files import ROOT, SOURCES, name_of, text_of, tree_of
+from source_files import SOURCES, name_of, text_of, tree_of
 
-PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+from tests.docs.blocks import PAGES
 
 RELEASED = (
     *('"keeper"', "'keeper'", "`keeper`", "keeper: str", "keeper=", ".keeper", "not-keeper"),
