@@ -11,6 +11,14 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Check the path, which is relative to the job file.",
         ),
         "file-too-large": ("A file exceeds its size limit.", "Split the file."),
+        "bad-folder": (
+            "A folder holds a symbolic link or a special file, or cannot be read or written.",
+            "Replace or remove the file that the message names.",
+        ),
+        "folder-limit": (
+            "A folder has too many files or bytes, or a path in it is too long.",
+            "Leave out what is not needed, or split the folder.",
+        ),
         "no-accelerator": (
             "The requested accelerator fails to start on the node.",
             'Check its driver, or set `accelerator = "any"`.',
