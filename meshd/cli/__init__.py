@@ -30,7 +30,7 @@ EPILOG = (
 
 
 SECTIONS = {
-    "Try it": ("demo", "example"),
+    "Try it": ("demo", "local", "example"),
     "Run a daemon": ("up", "down", "drain", "config", "unit"),
     "Inspect a daemon": ("dashboard", "top", "status", "id", "events", "doctor"),
     "Join a mesh": ("connect", "disconnect", "bootstrap", "operator", "peers", "nodes"),
@@ -204,6 +204,7 @@ GROUPS = {
         "connect.rm",
         "connect.ls",
     ),
+    "local": ("Start or remove a mesh of daemons on this machine.", "local.up", "local.down"),
     "example": ("Run example jobs on your own files.", "demo.magika"),
 }
 """Command groups by name: the group's help text, followed by its "module.function" entries."""

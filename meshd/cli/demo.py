@@ -43,6 +43,13 @@ Keep = Annotated[
 Open = Annotated[
     bool, typer.Option("--open", help="Open the dashboard in a browser. Implies --keep.")
 ]
+AllowCommand = Annotated[
+    bool,
+    typer.Option(
+        "--allow-command",
+        help="Let jobs run commands on the satellites, as your user. Implies --keep.",
+    ),
+]
 Homes = Annotated[
     Path | None,
     typer.Option(
@@ -85,6 +92,7 @@ def demo(
     json: Json = False,
     keep: Keep = False,
     open_: Open = False,
+    allow_command: AllowCommand = False,
     homes: Homes = None,
     record: Record = None,
     region: Region = "",
@@ -102,6 +110,8 @@ def demo(
 
     Example: meshd demo --json | jq .route
     """
+    if allow_command and (region or serve or chat):
+        raise InputError("usage", "--allow-command applies only to the demo of 72 daemons")
     if open_ and region:
         raise InputError("usage", "--open cannot be combined with --region")
     if (serve or chat) and sum(map(bool, (serve, chat, region, keep, open_, homes, record))) > 1:
@@ -109,7 +119,7 @@ def demo(
             "usage", "--serve and --chat cannot be combined with any option but --json"
         )
     started = time.monotonic()
-    keep = keep or open_
+    keep = keep or open_ or allow_command
 
     def report(line: str) -> None:
         print_status(f"{time.monotonic() - started:6.1f} s  {line}")
@@ -122,7 +132,7 @@ def demo(
         elif serve or chat:
             code = _run_model(serve, chat, report, json)
         else:
-            code = _run_constellation(report, json, keep, open_, homes, record)
+            code = _run_constellation(report, json, keep, open_, allow_command, homes, record)
     except KeyboardInterrupt:
         code = 0 if keep else INTERRUPTED
     raise typer.Exit(code)
@@ -146,6 +156,7 @@ def _run_constellation(
     json: bool,
     keep: bool,
     open_: bool,
+    allow_command: bool,
     homes: Path | None,
     record: Path | None,
 ) -> int:
@@ -159,6 +170,7 @@ def _run_constellation(
         open_browser(page)
 
     show = Demo(report, keep, record=record, on_page=open_page if open_ else None)
+    show.allow_command = allow_command
     if homes is not None:
         show.folder = homes.absolute()
     failures: list[str] = []
@@ -180,6 +192,9 @@ def _run_constellation(
                 "  meshd ping Tokyo",
                 "  meshd route London Tokyo",
                 "  meshd nodes",
+                "  meshd job run --shards 8 -- echo hello"
+                if allow_command
+                else "To run commands as jobs, start the demo with --allow-command.",
             )
 
     trio.run(run_demo, show, print_facts)

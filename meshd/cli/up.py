@@ -471,19 +471,28 @@ def down(home: Home = None, json: Json = False) -> None:
     client = Client(home)
     facts = client.get("/v1/id")
     client.post("/v1/stop")
-    watchdog = Watchdog(STALL_S, time.monotonic())
-    while _is_up(client):
-        now = time.monotonic()
-        if watchdog.has_stalled(client.remote or int(processor_seconds(facts["pid"])), now):
-            message = f"process {facts['pid']} still uses {facts['home']}, idle for {STALL_S:g} s"
-            raise MeshError("time-out", message)
-        if watchdog.is_report_due(now):
-            print_status(f"waiting for {facts['name']} to hand over its work and stop")
-        time.sleep(POLL_S)
+    await_exit(client, facts["name"], facts["pid"])
     if json:
         print_json({"id": facts["id"], "stopped": True})
     else:
         print_status(f"{facts['name']} ({facts['id']}) has stopped")
+
+
+def await_exit(client: Client, name: str, pid: int) -> None:
+    """Wait until a daemon that was asked to stop has exited.
+
+    Raises:
+        MeshError: "time-out" if it neither exits nor uses the CPU for `STALL_S`.
+    """
+    watchdog = Watchdog(STALL_S, time.monotonic())
+    while _is_up(client):
+        now = time.monotonic()
+        if watchdog.has_stalled(client.remote or int(processor_seconds(pid)), now):
+            place = client.remote or client.home
+            raise MeshError("time-out", f"process {pid} still uses {place}, idle for {STALL_S:g} s")
+        if watchdog.is_report_due(now):
+            print_status(f"waiting for {name} to hand over its work and stop")
+        time.sleep(POLL_S)
 
 
 def _is_up(client: Client) -> bool:

@@ -22,6 +22,7 @@ import msgspec
 
 from meshd.adapters.disk_space import blob_too_large
 from meshd.api.socket_path import find_socket, fits_a_socket
+from meshd.client.local_mesh import home_to_use, is_local_mesh
 from meshd.config import home_folder
 from meshd.escaping import for_header
 from protocols.bounds import BLOB_BYTES_MAX
@@ -62,13 +63,14 @@ class Client:
 
     Args:
         home: The daemon's home folder. If None, the client uses `$MESHD_DAEMON` if that is set,
-            otherwise the default home.
+            otherwise the default home. If no daemon runs there, it uses the first daemon of
+            `meshd local up`.
         answer_s: Timeout in seconds for responses. It does not apply to event streams.
     """
 
     def __init__(self, home: Path | None, answer_s: float = ANSWER_S) -> None:
         self._answer_s = answer_s
-        self.home = home_folder(home)
+        self.home = home_to_use(home_folder()) if home is None else home_folder(home)
         self.remote = os.environ.get(DAEMON_VARIABLE, "") if home is None else ""
         self._place = self.remote or str(self.home)
 
@@ -267,6 +269,8 @@ class Client:
         start = "meshd up --detach"
         if self.home != home_folder():
             start = f"meshd up --detach --home {self.home}"
+        if is_local_mesh(self.home.parent):
+            start += "; or remove the local mesh with: meshd local down"
         return MeshError(
             "no-daemon", f"no daemon is running at {self.home}; start one with: {start}"
         )

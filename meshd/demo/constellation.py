@@ -68,6 +68,8 @@ class Demo:
     """Whether the daemons keep running after the demo, and their homes are left on disk."""
     slots: int = 1
     """Number of shards that each satellite can run at the same time."""
+    allow_command: bool = False
+    """Whether the satellites accept jobs that run commands."""
     folder: Path = field(default_factory=lambda: Path(tempfile.mkdtemp(prefix="meshd-")))
     """The directory in which the daemons' homes are created."""
     record: Path | None = None
@@ -96,6 +98,7 @@ class Demo:
             emulate_light=True,
             epoch=EPOCH,
             slots=self.slots,
+            allow_command=self.allow_command,
         )
         shared = self.share(config)
         async with (
