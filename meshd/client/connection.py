@@ -219,6 +219,20 @@ class Client:
         with self._ask(method, path, body, self._answer_s) as response:
             return response.read()
 
+    def response_chunks(
+        self, method: str, path: str, body: Iterable[bytes] | None
+    ) -> Generator[bytes]:
+        """Send a request and yield its response body in chunks, as they arrive.
+
+        The first chunk is empty. It is yielded as soon as the daemon has accepted the request.
+        """
+        with self._ask(method, path, body, self._answer_s) as response:
+            yield b""
+            while chunk := response.read1(CHUNK_BYTES):
+                yield chunk
+            if response.length:
+                raise ConnectionError(f"{response.length:,} bytes of the response are missing")
+
     @contextmanager
     def _ask(
         self, method: str, path: str, body: bytes | Iterable[bytes] | None, answer_s: float | None

@@ -6,17 +6,21 @@ and no model is loaded into the daemon's process.
 
 from __future__ import annotations
 
+import subprocess
 import sys
 import tempfile
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import aclosing, asynccontextmanager
+from functools import partial
 from pathlib import Path
 
 import msgspec
 import trio
 
-from meshd.api.http import Download
 from meshd.api.routes import Operation
 from meshd.api.schema import JsonObject, Request
-from meshd.client.connection import Client
+from meshd.client.connection import CHUNK_BYTES, Client
+from meshd.dashboard.relay import Relay
 from protocols.errors import InputError
 
 
@@ -36,11 +40,11 @@ def job_operations(client: Client) -> tuple[Operation, ...]:
         with tempfile.TemporaryDirectory(prefix="meshd-") as folder:
             await trio.to_thread.run_sync(_unpack, client, request, Path(folder))
             words = "submit", "--detach", "--json", "--", request.job
-            return dict(msgspec.json.decode(await _meshd_job(client, *words, folder=folder)))
+            async with _meshd_job(client, *words, folder=folder) as output:
+                return dict(msgspec.json.decode(b"".join([chunk async for chunk in output])))
 
-    async def result(job: str) -> Download:
-        data = await _meshd_job(client, "result", "--", job)
-        return Download(len(data), iter([data]))
+    def result(job: str) -> Relay:
+        return Relay(partial(_meshd_job, client, "result", "--", job))
 
     return (
         Operation("POST", "/job-files", "Submit a job file", submit),
@@ -65,20 +69,47 @@ def _unpack(client: Client, request: UploadedJob, folder: Path) -> None:
             raise InputError("bad-request", f"cannot unpack the file {name!r}: {error}") from None
 
 
-async def _meshd_job(client: Client, command: str, *words: str, folder: str | None = None) -> bytes:
-    """Run a `meshd job` subcommand against the client's daemon and return its standard output.
+@asynccontextmanager
+async def _meshd_job(
+    client: Client, command: str, *words: str, folder: str | None = None
+) -> AsyncIterator[AsyncIterator[bytes]]:
+    """Run a `meshd job` subcommand against the client's daemon and stream its standard output.
+
+    The block is entered once the command has written something or succeeded. Leaving the block
+    kills the command if it is still running.
 
     Raises:
-        InputError: "bad-job", with the command's error message, if the command fails.
+        InputError: "bad-job", with the command's error message, if the command fails. A failure
+            after the first output is raised by the iterator.
     """
     home = () if client.remote else ("--home", str(client.home.absolute()))
     # -P keeps the working directory off sys.path, so no uploaded file can be imported.
     line = [sys.executable, "-P", "-m", "meshd.cli", "job", command, *home, *words]
-    run = await trio.run_process(
-        line, cwd=folder, capture_stdout=True, capture_stderr=True, check=False
-    )
-    if run.returncode:
-        raise InputError(
-            "bad-job", run.stderr.decode(errors="replace").strip().removeprefix("meshd: ")
+    with tempfile.TemporaryFile() as errors:
+        process = await trio.lowlevel.open_process(
+            line, cwd=folder, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=errors
         )
-    return run.stdout
+        assert process.stdout is not None
+        stdout = process.stdout
+
+        async def read() -> bytes:
+            chunk = await stdout.receive_some(CHUNK_BYTES)
+            if not chunk and await process.wait():
+                errors.seek(0)
+                message = errors.read().decode(errors="replace").strip().removeprefix("meshd: ")
+                raise InputError("bad-job", message or f"`meshd job {command}` was killed")
+            return bytes(chunk)
+
+        async def output(chunk: bytes) -> AsyncGenerator[bytes]:
+            while chunk:
+                yield chunk
+                chunk = await read()
+
+        try:
+            async with aclosing(output(await read())) as chunks:
+                yield chunks
+        finally:
+            process.kill()
+            with trio.CancelScope(shield=True):
+                await stdout.aclose()
+                await process.wait()

@@ -1,6 +1,7 @@
 // Figures as people read them. Times are UTC.
 export const iso = (t) => new Date(Math.round(t * 1000)).toISOString();
 export const clock = (t) => iso(t).slice(11, 19);
+export const dateTime = (t) => `${iso(t).slice(0, 10)} ${clock(t)} UTC`;
 export const whole = (value) => Math.round(value).toLocaleString("en");
 export const count = (n, noun) => `${whole(n)} ${noun}${n === 1 ? "" : "s"}`;
 export const ms = (value) => `${value.toFixed(1)} ms`;

@@ -3,8 +3,8 @@ import { useState } from "preact/hooks";
 import { session } from "./api.js";
 import { lookOf } from "./draw/look.js";
 import { clock, count, duration, iso, whole } from "./format.js";
-import { isLive, jobName, mesh, now } from "./mesh.js";
-import { JobPanel, ShardPanel, showJob } from "./panels/jobs.jsx";
+import { isLive, mesh, now } from "./mesh.js";
+import { idAndTime, JobPanel, ShardPanel, shortLabel, showJob } from "./panels/jobs.jsx";
 import { NodePanel, PairPanel, RoutePanel } from "./panels/network.jsx";
 import { Overview } from "./panels/overview.jsx";
 import { Search } from "./panels/search.jsx";
@@ -134,9 +134,9 @@ function TimeControls({ jump }) {
       <ul id="jobs" aria-label="Newest jobs">
         {[...mesh.work.jobs].slice(-4).map(([id, job]) => (
           <li>
-            <button class="go" onClick={() => showJob(id)}>
+            <button class="go" title={idAndTime(id)} onClick={() => showJob(id)}>
               <i style={{ background: jobs[job.colour % jobs.length] }} />
-              {jobName(id).slice(0, 16)}
+              {shortLabel(id)}
               {job.origin === "guest" && " (remote job)"}
             </button>
           </li>

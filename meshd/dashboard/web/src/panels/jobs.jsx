@@ -1,6 +1,6 @@
 // The panels of a job and of a shard, and the way to submit one.
 import { act, AnswerCache, ask, request, session } from "../api.js";
-import { bytes, clock, count, duration, ms, whole } from "../format.js";
+import { bytes, clock, count, dateTime, duration, ms, whole } from "../format.js";
 import { isLive, jobName, jobs, mesh, now } from "../mesh.js";
 import { change, goTo, select, view } from "../view.js";
 import { startOf } from "../work.js";
@@ -13,6 +13,19 @@ const GUEST =
 
 export const progressOf = (job) =>
   `${isLive() ? "" : "in the end "}${job.status}, ${whole(job.counts.delivered ?? 0)} of ${whole(job.shards)}`;
+
+// Returns a job's id and time, which tell jobs of one name apart. A run or a remote job has no
+// submission time, so the time of its first shard is shown.
+export function idAndTime(id, submitted) {
+  const t = submitted ? Date.parse(submitted) / 1000 : mesh.work.jobs.get(id)?.from;
+  return Number.isFinite(t) ? `${id}, ${dateTime(t)}` : id;
+}
+
+// Returns a job's name with the start of its id, for places with little room.
+export function shortLabel(id) {
+  const name = jobName(id);
+  return name === id ? id.slice(0, 16) : `${name.slice(0, 12)} ${id.slice(0, 6)}`;
+}
 
 // A job that has ended fills the axis.
 export function showJob(id) {
@@ -39,7 +52,10 @@ async function logs(job, shard) {
 }
 
 async function download(job) {
-  const data = await (await request("GET", `/results/${encodeURIComponent(job)}`)).blob();
+  const response = await request("GET", `/results/${encodeURIComponent(job)}`);
+  const data = await response.blob().catch(() => {
+    throw Error(`The download was interrupted. Try again, or run: meshd job result ${job}`);
+  });
   const name = `${jobName(job)}.${(await data.slice(0, 2).text()) === "PK" ? "npz" : "out"}`;
   const link = Object.assign(document.createElement("a"), {
     href: URL.createObjectURL(data),

@@ -3,7 +3,7 @@ import { act, session } from "../api.js";
 import { clock } from "../format.js";
 import { isLive, jobs, mesh } from "../mesh.js";
 import { goTo } from "../view.js";
-import { progressOf, showJob, Submit } from "./jobs.jsx";
+import { idAndTime, progressOf, showJob, Submit } from "./jobs.jsx";
 import { slotsOf } from "./network.jsx";
 import { Go, List, Row, useTask } from "./parts.jsx";
 import { Services } from "./services.jsx";
@@ -93,13 +93,19 @@ export function Overview({ snapshot }) {
             title={job(each.job, each.name)}
             value={progressOf(each)}
             bad={each.status === "failed"}
-          />
+          >
+            <small>{idAndTime(each.job, each.submitted_at)}</small>
+          </Row>
         )}
       />
       <List
         title="Remote jobs that ran shards here"
         items={guests}
-        row={([id]) => <Row title={job(id)} />}
+        row={([id]) => (
+          <Row title={job(id)}>
+            <small>{idAndTime(id)}</small>
+          </Row>
+        )}
       />
       {session.mayAct && (
         <>

@@ -1,6 +1,7 @@
 // Finds a node or a job by name, a route as "A to B", a pair as "A and B".
 import { useState } from "preact/hooks";
 import { jobs, mesh } from "../mesh.js";
+import { idAndTime } from "./jobs.jsx";
 import { select } from "../view.js";
 
 const SHOWN = 7;
@@ -21,7 +22,11 @@ function matches(text, names) {
       .map((to) => [`${from} ${word} ${to}`, word === "to" ? "route" : "pair", [from, to]]),
     ...jobs()
       .filter((job) => `${job.name} ${job.job}`.toLowerCase().includes(text))
-      .map((job) => [job.name || job.job, "job", [job.job]]),
+      .map((job) => [
+        `${job.name ?? ""} ${idAndTime(job.job, job.submitted_at)}`,
+        "job",
+        [job.job],
+      ]),
   ].slice(0, SHOWN);
 }
 
