@@ -72,6 +72,10 @@ VERIFY = r"\A(none|dup|spot:(1|0?\.[0-9]{1,6})|vote:[3579])\Z"
 """Pattern of a job's `verify` setting: "none", "dup", "spot:FRACTION" or "vote:N"."""
 
 
+SCRATCH_MB = 4_096
+"""Default limit on the disk space that a shard's program may use, in mebibytes."""
+
+
 class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The resource limits of one shard.
 
@@ -81,7 +85,7 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     wall_s: Annotated[float, Meta(gt=0, le=86_400)] = 60.0
     """Maximum wall-clock run time of the shard, in seconds."""
     memory_mb: Annotated[int, Meta(ge=16, le=1_048_576)] = 512
-    """Maximum memory of the shard's program, in mebibytes."""
+    """Maximum resident memory of the shard's program, in mebibytes."""
     output_mb: Annotated[int, Meta(ge=1, le=1_024)] = 16
     """Maximum size of the shard's output, in mebibytes."""
     fuel: Annotated[int, Meta(ge=0, le=1 << 62)] = 0
@@ -90,6 +94,11 @@ class Limits(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Minimum interval between copies of the checkpoint that the program saves, in seconds.
 
     A value of 0 disables checkpoints.
+    """
+    scratch_mb: Annotated[int, Meta(ge=1, le=16_777_216)] | UnsetType = UNSET
+    """Maximum disk space of the files that the shard's program creates, in mebibytes.
+
+    The default is 4,096, or the sum of `memory_mb` and `output_mb` if that is larger.
     """
 
 

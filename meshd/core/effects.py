@@ -97,6 +97,8 @@ class RunShard:
 
     An unset field is not encoded, so effects in older recordings keep their checksums.
     """
+    scratch_bytes_max: int | UnsetType = UNSET
+    """Limit on the disk space of the files that the program creates, or UNSET for the default."""
 
     @property
     def options(self) -> RunOptions:

@@ -642,6 +642,7 @@ class HeldShard:
         """Build the `RunShard` effect that tells a worker process to run this shard."""
         offer = self.offer
         speed = self.speed
+        scratch_mb = offer.limits.scratch_mb
         return RunShard(
             run=self.run,
             kind=offer.kind,
@@ -659,6 +660,7 @@ class HeldShard:
             checkpoint_ns=round(offer.limits.checkpoint_s * SECOND),
             state=offer.state,
             given_options=offer.options or UNSET,
+            scratch_bytes_max=UNSET if scratch_mb is UNSET else scratch_mb * MEGABYTE,
         )
 
 

@@ -4,7 +4,7 @@ Read `pool.py` first, then `pipe.py` and `child/main.py`.
 
 | file              | purpose                                                       |
 |-------------------|---------------------------------------------------------------|
-| `pool.py`         | assigns shards to workers and kills runs that exceed a limit  |
+| `pool.py`         | assigns shards to workers and kills runs that take too long   |
 | `process.py`      | starts, monitors and kills one worker process                 |
 | `pipe.py`         | defines the messages between the pool and a worker            |
 | `model_worker.py` | starts and calls the long-lived worker of a served model      |

@@ -5,10 +5,11 @@ pool starts its workers on demand (or in `start_all`) and reuses them. It kills 
 worker whose shard exceeds a limit. Each run ends in exactly one `ShardFinished`, with one of these
 codes:
 
-"ok", "stopped", "wall-limit", "memory-limit", "output-limit", "fuel-limit", "bad-model",
-"bad-module", "bad-input", "unknown-import", "wasm-failed", "command-failed", "no-accelerator",
-"command-not-allowed", "blob-missing", "executor-full" or "crashed". If the output cannot be stored,
-the code is "store-full", "store-failed" or "blob-too-large".
+"ok", "stopped", "wall-limit", "memory-limit", "output-limit", "scratch-limit", "open-files-limit",
+"fuel-limit", "bad-model", "bad-module", "bad-input", "unknown-import", "wasm-failed",
+"command-failed", "no-accelerator", "command-not-allowed", "blob-missing", "executor-full" or
+"crashed". If the output cannot be stored, the code is "store-full", "store-failed" or
+"blob-too-large".
 
 A `_Run` tracks one run from the queue until its output is in the blob store. While a program runs,
 a `CheckpointWatcher` copies the checkpoints that it saves.
@@ -31,6 +32,7 @@ import trio
 from meshd.adapters.blob_store import BlobStore, name_file
 from meshd.adapters.processes import usable_cores
 from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished, ShardLogged
+from meshd.workers.child.limits import out_of_memory
 from meshd.workers.pipe import Assignment
 from meshd.workers.process import WorkerProcess
 from meshd.workers.scratch import scratch_folder
@@ -60,11 +62,11 @@ At this limit workers wait, so a slow disk applies backpressure.
 STDERR_BYTES_MAX = 65_536
 """Maximum bytes of a run's stderr, and of its live stdout, posted as `ShardLogged` events."""
 
-FILES_MAX = 1_000
-"""Maximum number of files that a program may have in its working folder at one time."""
-
 _CHECK_S = 0.05
-"""Interval between checks of a running worker's memory and disk use."""
+"""Interval between checks of a model's or a module's memory, and between pauses on a hot node.
+
+The processes of a command are watched by its worker, so they cost the daemon nothing.
+"""
 _STDERR_S = 0.5
 """Interval at which a running program's stderr is polled for new output."""
 _GRACE_S = {"wasm": 0.5}
@@ -74,12 +76,6 @@ A worker interrupts WebAssembly itself, which avoids restarting the worker and r
 """
 _STOPPED = ("stopped", "it was stopped on request")
 """The code and message of a run that was stopped on request."""
-
-_UNRELIABLE = frozenset({"memory-limit", "crashed"})
-"""Result codes after which a worker is replaced even if it is still alive.
-
-A failed allocation can leave native libraries in an inconsistent state.
-"""
 
 
 class ShardExecutor:
@@ -245,7 +241,9 @@ class WorkerPool:
                     cleanup.enter_context(self._busy())
                     cleanup.callback(run.remove_output)
                     finished = await run.run_in(worker)
-                    if finished.code in _UNRELIABLE:
+                    is_own_memory = finished.code == "memory-limit" and run.shard.kind != "command"
+                    if is_own_memory or finished.code == "crashed":
+                        # A failed allocation can leave native libraries in an inconsistent state.
                         await worker.kill()
                     if finished.data is not None:
                         run.finish(run.hold_output(finished, finished.data))
@@ -344,12 +342,15 @@ class _Run:
             if now >= stderr_due:
                 self._post_logs(worker)
                 stderr_due = now + _STDERR_S
-            reason = self._reason_to_kill(worker, now, begun, deadline)
+            reason = await self._reason_to_kill(worker, now, begun, deadline)
             if reason is not None:
                 self._post_logs(worker)
                 await worker.kill()
                 return self.ended(*reason, wall_ns=round((now - begun) * SECOND))
-            self.scope = trio.CancelScope(deadline=min(deadline, now + _CHECK_S))
+            is_quiet = shard.kind == "command" and shard.speed >= 1
+            self.scope = trio.CancelScope(
+                deadline=min(deadline, stderr_due if is_quiet else trio.current_time() + _CHECK_S)
+            )
             with self.scope:
                 finished = await worker.receive()
             if not self.scope.cancelled_caught:
@@ -358,25 +359,18 @@ class _Run:
             if shard.speed < 1 and not self.stopped:
                 await worker.throttle(_CHECK_S * (1 / shard.speed - 1))
 
-    def _reason_to_kill(
+    async def _reason_to_kill(
         self, worker: WorkerProcess, now: float, begun: float, deadline: float
     ) -> tuple[str, str] | None:
         """Return a code and message if the run was stopped or exceeds a limit, or else None."""
         shard = self.shard
+        is_measured = shard.kind != "command" and now >= begun + _CHECK_S / 2
+        if is_measured and await trio.to_thread.run_sync(worker.used_bytes) > shard.memory_bytes:
+            return out_of_memory(shard.memory_bytes)
         if self.stopped:
             return _STOPPED
         if now >= deadline:
             return "wall-limit", f"it was killed at its limit of {shard.wall_ns / SECOND:g} s"
-        if now < begun + _CHECK_S / 2:
-            return None
-        if worker.used_bytes() > shard.memory_bytes:
-            limit = f"{shard.memory_bytes / 1e6:.0f} MB of memory"
-            return "memory-limit", f"it was killed above its limit of {limit}"
-        if worker.exceeds_disk_limits(FILES_MAX):
-            return (
-                "output-limit",
-                "it was killed for exceeding its limit on the number or size of files",
-            )
         return None
 
     def _post_logs(self, worker: WorkerProcess) -> None:

@@ -23,6 +23,7 @@ from meshd.core import RunShard, ShardFinished
 from meshd.watchdog import Watchdog
 from meshd.workers.accelerators import driver_environment
 from meshd.workers.child import limits
+from meshd.workers.child.process_tree import resident_bytes
 from meshd.workers.child.run_folder import RUN_FOLDER, RunFolder
 from meshd.workers.pipe import READY, Assignment, encode_message, take_answer
 from protocols.errors import MeshError
@@ -111,8 +112,9 @@ class WorkerProcess:
         for path in (self._errors, self.run_folder.stderr):
             if _size(path):
                 os.truncate(path, 0)
-        with contextlib.suppress(psutil.Error):  # if it has exited, the send below reports that
-            self._base_bytes = self._watched.memory_info().rss
+        if assignment.shard.kind != "command":
+            with contextlib.suppress(psutil.Error):  # if it has exited, the send reports that
+                self._base_bytes = self._watched.memory_info().rss
         try:
             await self._process.stdin.send_all(encode_message(assignment))
         except trio.BrokenResourceError:
@@ -138,8 +140,10 @@ class WorkerProcess:
         assert self._process is not None
         suspended: list[psutil.Process] = []
         with contextlib.suppress(psutil.Error):  # one of the processes has just exited
-            root = psutil.Process(self._process.pid)
-            for process in (root, *root.children(recursive=True)):
+            processes = [self._watched]
+            if self._shard is not None and self._shard.kind == "command":
+                processes += await trio.to_thread.run_sync(self._watched.children, True)
+            for process in processes:
                 process.suspend()
                 suspended.append(process)
         try:
@@ -150,31 +154,9 @@ class WorkerProcess:
                     process.resume()
 
     def used_bytes(self) -> int:
-        """Return the growth in resident memory since the shard began, including subprocesses."""
-        return self._resident_bytes() - self._base_bytes
-
-    def exceeds_disk_limits(self, files_max: int) -> bool:
-        """Return whether the running program has created too many files or too many bytes.
-
-        The limits are `files_max` files and the sum of the shard's output and memory limits. The
-        inputs and files that came with the job are not counted.
-        """
-        if self._shard is None or self._shard.kind == "onnx":
-            return False
-        given = len(self._shard.inputs) + 2 * len(self._shard.files)
-        work = self.run_folder.work
-        sent = {work / place / path for path, _ in self._shard.files for place in ("", "files")}
-        files = 0
-        size = 0
-        for folder, _, names in os.walk(self.run_folder.work):
-            files += 1 + len(names)
-            if files > files_max + 2 * given:
-                return True
-            if Path(folder).name != "files" and Path(folder).name != "in":
-                with contextlib.suppress(OSError):  # removed meanwhile
-                    paths = (Path(folder) / name for name in names)
-                    size += sum(path.lstat().st_size for path in paths if path not in sent)
-        return size > self._shard.output_bytes_max + self._shard.memory_bytes
+        """Return the growth in the worker's own resident memory since the shard began."""
+        assert self._process is not None
+        return resident_bytes(self._process.pid) - self._base_bytes
 
     def stderr(self, offset: int, length: int) -> bytes:
         """Return up to `length` bytes of the running program's stderr, starting at `offset`."""
@@ -214,19 +196,6 @@ class WorkerProcess:
     def _errors(self) -> Path:
         """The file that captures the stderr of the worker itself, as opposed to its program."""
         return self.folder.with_name(self.folder.name + ".stderr")
-
-    def _resident_bytes(self) -> int:
-        assert self._process is not None
-        total = 0
-        try:
-            root = psutil.Process(self._process.pid)
-            total = root.memory_info().rss
-            if self._shard is not None and self._shard.kind == "command":
-                for process in root.children(recursive=True):
-                    total += process.memory_info().rss
-        except psutil.Error:  # one of the processes has just exited
-            pass
-        return int(total)
 
     async def _exit_error(self) -> MeshError:
         """Return an error that explains the worker's death, from its exit status and stderr."""

@@ -128,6 +128,15 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The shard's output is larger than `limits.output_mb`.",
             "Raise the limit, or write less.",
         ),
+        "scratch-limit": (
+            "The shard's files exceed `limits.scratch_mb` in size or number, or its node's disk is "
+            "full.",
+            "Raise the limit, or remove temporary files sooner.",
+        ),
+        "open-files-limit": (
+            "A process of the shard had too many files open at once.",
+            "Close files sooner.",
+        ),
         "fuel-limit": (
             "The module exhausted its instruction budget, `limits.fuel`.",
             "Raise the limit.",

@@ -116,6 +116,12 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("standard error retained for one job", "meshd.jobs:LOG_CHARS_MAX", "characters"),
         Limit("results that one node stores", "meshd.jobs:RESULTS_MAX", "", "sink-full"),
         Limit("services on one daemon", "meshd.jobs:SERVICES_MAX", "", "services-full"),
+        Limit(
+            "files that one process of a command has open",
+            "meshd.workers:FILES_MAX",
+            "",
+            "open-files-limit",
+        ),
         Limit("models that a worker process keeps loaded", "meshd.workers:MODELS_MAX"),
         Limit(
             "total size of the models that a worker process keeps loaded",

@@ -274,11 +274,9 @@ async def test_a_command_sees_no_secrets_and_leaves_nothing(
     ("script", "code", "message"),
     [
         ("echo no such thing >&2; exit 3", "command-failed", "exit code 3: no such thing"),
-        ("echo tail: memory exhausted >&2; exit 1", "command-failed", "hit memory_mb = 244"),
         ("kill -9 $$", "command-failed", "signal 9"),
         ("head -c 5000000 /dev/zero", "output-limit", "4000000"),
-        ("head -c 5000000 /dev/zero > big; exit 1", "output-limit", "'big' was cut off"),
-        ("head -c 5000000 /dev/zero > out/big; ls", "output-limit", "'out/big' was cut off"),
+        ("head -c 5000000 /dev/zero > out/result; ls", "output-limit", "output_mb = 3"),
         ("(sleep 50 &) ; sleep 50", "wall-limit", "0.5 s"),
         pytest.param(
             "(setsid sleep 50 &) ; sleep 50",
@@ -316,14 +314,11 @@ async def test_a_missing_command_fails(harness: ExecutorHarness) -> None:
     assert (await harness.command()).code == "bad-input"
 
 
-@pytest.mark.linux("RLIMIT_DATA")
 async def test_a_command_takes_no_more_memory_than_allowed(harness: ExecutorHarness) -> None:
-    allocating = "import sys; x = bytearray(600 << 20); print(len(x))"
+    allocating = "import sys; x = b'x' * (600 << 20); print(len(x))"
     finished = await harness.command("/usr/bin/env", "python3", "-c", allocating)
-    assert finished.code == "command-failed"
-    hint = "(it may have hit memory_mb = 244)"  # 256 million bytes
-    assert finished.message.endswith(f"MemoryError {hint}")
-    # Shared memory is not counted by RLIMIT_DATA: only the pool's check catches it.
+    assert finished.code == "memory-limit"
+    assert finished.message.endswith("memory_mb = 244")  # 256 million bytes
     shared = (
         "import mmap, time; x = mmap.mmap(-1, 600 << 20)\n"
         "for n in range(0, 600 << 20, 4096): x[n] = 1\n"

@@ -215,8 +215,8 @@ async def test_a_symlink_as_result_is_ignored(harness: ExecutorHarness) -> None:
 
 async def test_a_program_that_creates_too_many_files_is_ended(harness: ExecutorHarness) -> None:
     script = "i=0; while :; do i=$((i+1)); : > f$i; done"
-    finished = await harness.command("sh", "-c", script)
-    assert finished.code == "output-limit"
+    finished = await harness.command("sh", "-c", script, scratch_bytes_max=1 << 20)
+    assert finished.code == "scratch-limit" and "1000 files" in finished.message
 
 
 async def test_commands_get_files_and_several_inputs(harness: ExecutorHarness) -> None:

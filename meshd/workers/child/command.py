@@ -4,34 +4,48 @@ from __future__ import annotations
 
 import contextlib
 import os
+import resource
+import select
 import shutil
 import signal
 import subprocess
+import sys
 import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import psutil
 
 from meshd.core import RunShard
 from meshd.workers.child import limits
+from meshd.workers.child.process_tree import ProcessTree
 from meshd.workers.child.run_folder import RunFolder, is_program
+from meshd.workers.child.watch import SAMPLE_S, FileWatch, MemoryWatch
 from protocols.errors import MeshError
 
 _SWEEPS_MAX = 500
 """Maximum number of rounds of killing a command's leftover processes, which may keep forking."""
 
+_PEAK_UNIT_BYTES = 1 if sys.platform == "darwin" else 1024
+"""The unit of `ru_maxrss` in getrusage(2)."""
+
+_PEAK_MARGIN = 1.1
+"""Factor by which a command's peak memory must exceed its worker's to be the command's own."""
+
+_TREE = ProcessTree()
+"""The descendants of this worker, which are the processes of the command that it is running."""
+
 _SWEEP_S = 0.002
 """Delay between killing a command's leftover processes and reaping them."""
 
 
-def run(shard: RunShard, folder: RunFolder, target: Path) -> None:
+def run(shard: RunShard, folder: RunFolder, target: Path, files: FileWatch) -> None:
     """Run a shard's command in `folder` with stdout sent to `target`, then kill any leftovers.
-
-    No file that the command writes may be larger than the shard's output limit.
 
     Raises:
         MeshError: "command-failed" if the command cannot start or fails, with the last lines of its
-            stderr; "output-limit" if it writes too much; "bad-input" if there is no command.
+            stderr; "memory-limit" or a code of `files` if it was killed at a limit; "bad-input" if
+            there is no command.
     """
     if not shard.command:
         raise MeshError("bad-input", "a command shard needs a command")
@@ -41,23 +55,62 @@ def run(shard: RunShard, folder: RunFolder, target: Path) -> None:
             target.open("wb") as stdout,
             folder.stderr.open("wb") as stderr,
         ):
-            status = _spawn(shard, folder.work, stdin.fileno(), stdout.fileno(), stderr.fileno())
+            process = _spawn(shard, folder.work, stdin.fileno(), stdout.fileno(), stderr.fileno())
     except (OSError, subprocess.SubprocessError, ValueError) as error:
         message = f"cannot run {shard.command[0]!r}: {error}"
         if isinstance(error, FileNotFoundError):
             message += "; the node lacks the interpreter that the program names"
         raise MeshError("command-failed", message) from None
+    try:
+        status = _supervise(process, MemoryWatch(shard.memory_bytes), files)
     finally:
+        _kill_group(process.pid)
+        process.kill()  # in case it has left its group
+        process.wait()
         kill_descendants()
-    if target.stat().st_size > shard.output_bytes_max or status == -signal.SIGXFSZ:
-        message = f"the command wrote more than its limit of {shard.output_bytes_max} bytes"
-        raise MeshError("output-limit", message)
     if status:
-        text = folder.stderr_tail()
-        # The only sign that the command hit its memory limit is what it wrote to stderr.
-        if limits.is_out_of_memory(text):
-            text += f" (it may have hit memory_mb = {shard.memory_bytes >> 20})"
-        raise MeshError("command-failed", _reason(status) + text)
+        raise MeshError("command-failed", _reason(status) + folder.stderr_tail())
+
+
+def _supervise(process: subprocess.Popen[bytes], memory: MemoryWatch, files: FileWatch) -> int:
+    """Wait for a command and return its exit status, or raise MeshError when it exceeds a limit."""
+    with _exit_waiter(process.pid) as wait:
+        while not (ended := os.wait4(process.pid, os.WNOHANG))[0]:
+            if not wait(SAMPLE_S):
+                pids = _TREE.pids()
+                memory.sample(pids)
+                files.sample(pids)
+    _, status, usage = ended
+    process.returncode = os.waitstatus_to_exitcode(status)
+    # The kernel's high-water mark reveals a peak between two samples. It starts at the size of this
+    # worker, from which the command was forked.
+    if usage.ru_maxrss > resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * _PEAK_MARGIN:
+        memory.check_process(usage.ru_maxrss * _PEAK_UNIT_BYTES)
+    return process.returncode
+
+
+@contextlib.contextmanager
+def _exit_waiter(pid: int) -> Iterator[Callable[[float], bool]]:
+    """Yield a function that waits for a child to exit, and returns False after a timeout.
+
+    The child is not reaped. Without pidfd_open(2), the function polls with exponential backoff.
+    """
+    try:
+        descriptor = os.pidfd_open(pid)
+    except (AttributeError, OSError):  # macOS, or Linux before 5.3
+        pauses = (0.0002 * 1.3**step for step in range(20))
+
+        def sleep(timeout_s: float) -> bool:
+            pause_s = next(pauses, timeout_s)
+            time.sleep(pause_s)
+            return pause_s < timeout_s
+
+        yield sleep
+        return
+    try:
+        yield lambda timeout_s: bool(select.select([descriptor], [], [], timeout_s)[0])
+    finally:
+        os.close(descriptor)
 
 
 def kill_descendants() -> None:
@@ -81,11 +134,13 @@ def kill_descendants() -> None:
                 pass
 
 
-def _spawn(shard: RunShard, folder: Path, stdin: int, stdout: int, stderr: int) -> int:
-    """Run the command under its resource limits, and return its exit status."""
+def _spawn(
+    shard: RunShard, folder: Path, stdin: int, stdout: int, stderr: int
+) -> subprocess.Popen[bytes]:
+    """Start the command in a process group of its own, under its rlimits."""
     rlimits = limits.for_command(shard)
     environment = limits.environment(folder) | shard.options.env
-    process = subprocess.Popen(
+    return subprocess.Popen(
         [*_program(shard, folder, environment["PATH"]), *shard.command[1:]],
         stdin=stdin,
         stdout=stdout,
@@ -96,9 +151,6 @@ def _spawn(shard: RunShard, folder: Path, stdin: int, stdout: int, stderr: int) 
         # `preexec_fn` is safe here: no other thread holds a lock that this function needs.
         preexec_fn=lambda: limits.apply(rlimits),
     )
-    status = process.wait()
-    _kill_group(process.pid)
-    return status
 
 
 def _program(shard: RunShard, folder: Path, search_path: str) -> list[str]:

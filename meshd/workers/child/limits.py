@@ -15,8 +15,11 @@ from meshd.core import RunShard
 from meshd.telemetry import telemetry_environment
 from protocols.types import SECOND
 
-FILES_MAX = 256
-"""Maximum number of file descriptors that a command may have open."""
+FILES_MAX = 10_240
+"""Maximum number of files that one process of a command may have open. macOS allows no more."""
+
+_CPU_MARGIN_S = 60
+"""Time by which a busy daemon may be late in killing a command, before its CPU time runs out."""
 
 _NICE = 10
 """The increment to a worker's nice value, which gives the daemon priority for the CPU."""
@@ -90,33 +93,23 @@ def memory(size: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_DATA, (before, hard))
 
 
-@contextmanager
-def file_size(size: int) -> Iterator[None]:
-    """Limit each file that this process writes to `size` + 1 bytes while the context is active.
-
-    The extra byte lets the caller detect that `size` was exceeded.
-    """
-    before, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    soft = size + 1
-    resource.setrlimit(resource.RLIMIT_FSIZE, (soft if hard < 0 else min(soft, hard), hard))
-    try:
-        yield
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (before, hard))
+def open_files_max() -> int:
+    """Return the open-file limit of a command: `FILES_MAX`, or the system's limit if lower."""
+    hard = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
+    return FILES_MAX if hard < 0 else min(FILES_MAX, hard)
 
 
 def for_command(shard: RunShard) -> dict[int, int]:
     """Return the rlimits for a shard's command, which its subprocesses inherit.
 
-    The number of processes is not limited, because RLIMIT_NPROC counts all of the user's processes,
-    including the daemon.
+    No process can use up its CPU time within the wall-clock limit, so that rlimit only stops one
+    that has outlived its worker. Memory and files are limited by `watch.py`. The number of
+    processes is not limited, because RLIMIT_NPROC counts all of the user's processes, including
+    the daemon.
     """
     cores = os.cpu_count() or 1
-    # macOS rejects a limit below what a process has mapped, which on arm64 is 384 GiB at startup.
-    data = {resource.RLIMIT_DATA: shard.memory_bytes} if sys.platform == "linux" else {}
-    return data | {
-        resource.RLIMIT_FSIZE: shard.output_bytes_max + 1,  # the extra byte reveals an overrun
-        resource.RLIMIT_CPU: (shard.wall_ns * cores) // SECOND + 1,
+    return {
+        resource.RLIMIT_CPU: (shard.wall_ns // SECOND + _CPU_MARGIN_S) * cores,
         resource.RLIMIT_NOFILE: FILES_MAX,
     }
 
@@ -131,7 +124,7 @@ def apply(rlimits: dict[int, int]) -> None:
 
 def out_of_memory(size: int) -> tuple[str, str]:
     """Return the error code and message for a shard that needs more than `size` bytes."""
-    return "memory-limit", f"it needs more than its limit of {size / 1e6:.0f} MB of memory"
+    return "memory-limit", f"it needs more memory than its limit of memory_mb = {size >> 20}"
 
 
 def is_out_of_memory(text: str) -> bool:

@@ -1,7 +1,7 @@
 """The entry point of a worker process, which the pool starts and kills.
 
 The worker reads assignments from stdin, runs their shards one at a time, and replies on stdout (see
-`meshd/workers/pipe.py`). The pool enforces the wall-clock limit.
+`meshd/workers/pipe.py`). The pool enforces the wall-clock limit, and `watch.py` most others.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from meshd.workers.child.run_folder import RUN_FOLDER, RunFolder
 from meshd.workers.child.shard_blobs import ShardBlobs
 from meshd.workers.child.sketch import sketch_of
 from meshd.workers.child.wasm import WasmRunner
+from meshd.workers.child.watch import FileWatch
 from meshd.workers.pipe import READY, Assignment, encode_message, read_assignments
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.errors import MeshError
@@ -138,20 +139,19 @@ class Worker:
     def _run_program(self, shard: RunShard, blobs: ShardBlobs, output: Path) -> None:
         """Run a command or a WebAssembly module in the run folder, with its result in `output`."""
         folder = self._run_folder
+        folder.prepare(shard, blobs)
+        files = FileWatch(shard, folder, output)
         try:
-            folder.prepare(shard, blobs)
             if shard.kind == "command":
-                command.run(shard, folder, output)
+                command.run(shard, folder, output, files)
             elif shard.model is None:
                 raise MeshError("bad-module", "a wasm shard needs a module")
             else:
-                self._modules.run(
-                    shard.model, blobs.whole(shard.model, folder.folder), shard, folder, output
-                )
-            folder.collect(shard, output)
-        except MeshError:
-            folder.check(shard, output)  # prefer "output-limit" to the failure that it caused
-            raise
+                module = blobs.whole(shard.model, folder.folder)
+                self._modules.run(shard.model, module, shard, folder, output, files)
+        finally:
+            files.finish()  # a limit takes precedence over the failure that it caused
+        folder.collect(output)
 
 
 if __name__ == "__main__":

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
 import shutil
 import stat
-from collections.abc import Container
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
@@ -14,7 +12,6 @@ from typing import Any
 
 from meshd.core import RunShard
 from meshd.workers.child.shard_blobs import ShardBlobs
-from protocols.errors import MeshError
 
 RUN_FOLDER = "run"
 """Name of the folder, inside a worker's scratch folder, that holds the current shard's files."""
@@ -37,6 +34,9 @@ _COPIED_BYTES_MAX = 256 << 20
 _TAIL_BYTES = 2000
 """Maximum number of bytes from the end of a program's stderr that an error message quotes."""
 
+_END_BYTES = 65_536
+"""Number of bytes at each end of a program's stderr that are searched for signs of a limit."""
+
 _TAIL_LINES = 5
 """Maximum number of lines from the end of a program's stderr that an error message quotes."""
 
@@ -45,7 +45,7 @@ _TAIL_LINES = 5
 class RunFolder:
     """The files of one run of a program. Its working directory, `work`, has this layout:
 
-    - `in/0`, `in/1`, ...: the inputs, if there are several.
+    - `in/0`, `in/1`, ...: the inputs.
     - `in/state`: the checkpoint to resume from.
     - `files/`: the job's files. A command also finds them at their own relative paths.
     - `out/result`: the output, if the program writes it here instead of to stdout.
@@ -76,6 +76,11 @@ class RunFolder:
         """The path at which the running program saves its checkpoint."""
         return self.work / "out" / "state"
 
+    @cached_property
+    def result(self) -> Path:
+        """The path at which the program may write its output instead of to stdout."""
+        return self.work / "out" / "result"
+
     def prepare(self, shard: RunShard, blobs: ShardBlobs) -> None:
         """Copy the shard's inputs, checkpoint and files here, so the program may modify them."""
         for name in RESERVED_NAMES:
@@ -84,7 +89,9 @@ class RunFolder:
                 (self.work / name).mkdir(mode=0o700)
         if shard.inputs or shard.kind == "command":
             blobs.copy(shard.inputs, self.stdin)
-        if len(shard.inputs) > 1:
+        if len(shard.inputs) == 1:
+            _duplicate(self.stdin, self.work / "in" / "0")
+        else:
             for number, cid in enumerate(shard.inputs):
                 blobs.copy([cid], self.work / "in" / str(number))
         if shard.state is not None:
@@ -105,51 +112,20 @@ class RunFolder:
         except OSError:
             shutil.rmtree(self.folder, ignore_errors=True)
 
-    def collect(self, shard: RunShard, target: Path) -> None:
-        """Check the output's size, then copy `out/result`, if it exists, over stdout in `target`.
+    def collect(self, target: Path) -> None:
+        """Copy `out/result`, if it is a regular file, over the program's stdout in `target`."""
+        if self.result.is_file() and not self.result.is_symlink():  # a symlink could escape
+            shutil.copyfile(self.result, target, follow_symlinks=False)
 
-        Raises:
-            MeshError: "output-limit" as in `check`.
-        """
-        self.check(shard, target)
-        if self._result is not None:
-            shutil.copyfile(self._result, target, follow_symlinks=False)
-
-    def check(self, shard: RunShard, target: Path) -> None:
-        """Raise MeshError "output-limit" if the output or another file hit the output limit."""
-        written = [target] if self._result is None else [target, self._result]
-        if any(path.exists() and path.stat().st_size > shard.output_bytes_max for path in written):
-            message = f"it wrote more than its limit of {shard.output_bytes_max} bytes"
-            raise MeshError("output-limit", message)
-        truncated = self._truncated_file(shard.output_bytes_max + 1, dict(shard.files))
-        if truncated:
-            message = (
-                f"its file {truncated!r} was cut off at output_mb = {shard.output_bytes_max >> 20}"
-            )
-            raise MeshError("output-limit", message)
-
-    def _truncated_file(self, size: int, given: Container[str]) -> str:
-        """Return the name of a file that was cut off by the file size limit `size`, or "".
-
-        Such a file has exactly that size. A larger one can only be an input that was moved. Files
-        named in `given` came with the job and are skipped.
-        """
-        for folder, inner, names in os.walk(self.work):
-            if folder == str(self.work):
-                inner[:] = set(inner) - {"in", "files"}
-            for path in (Path(folder) / name for name in names):
-                with contextlib.suppress(OSError):  # the program may have made it unreadable
-                    name = str(path.relative_to(self.work))
-                    if path.lstat().st_size == size and name not in given:
-                        return name
-        return ""
-
-    @property
-    def _result(self) -> Path | None:
-        if not os.access(name := f"{self.work}/out/result", os.F_OK):
-            return None
-        path = Path(name)
-        return path if path.is_file() and not path.is_symlink() else None  # symlinks could escape
+    def stderr_ends(self) -> bytes:
+        """Return the program's stderr, without its middle if it is long."""
+        try:
+            with self.stderr.open("rb") as file:
+                head = file.read(_END_BYTES)
+                file.seek(max(len(head), os.fstat(file.fileno()).st_size - _END_BYTES))
+                return head + file.read(_END_BYTES)
+        except FileNotFoundError:  # the program did not start
+            return b""
 
     def stderr_tail(self) -> str:
         """Return the last lines of stderr prefixed with ": " for an error message, or ""."""

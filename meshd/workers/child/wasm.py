@@ -1,7 +1,7 @@
 """Runs WebAssembly shards on one CPU thread, with WASI preview 1 or 2 and no network access.
 
 A module reads its input from stdin, and its arguments follow the program name "main.wasm". It can
-also read multiple inputs as /in/0, /in/1 and so on, and the job's files under /files or at their
+also read its inputs as /in/0, /in/1 and so on, and the job's files under /files or at their
 own relative paths. All of these are read-only. Its output is what it writes to /out/result, or else
 to stdout.
 
@@ -11,10 +11,10 @@ random numbers.
 
 from __future__ import annotations
 
-import math
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
 from typing import TypeVar
@@ -27,6 +27,7 @@ from meshd.core import RunShard
 from meshd.workers.child import limits
 from meshd.workers.child.model_cache import ModelCache
 from meshd.workers.child.run_folder import RunFolder
+from meshd.workers.child.watch import SAMPLE_S, FileWatch
 from protocols.errors import MeshError
 from protocols.types import SECOND, Cid
 
@@ -96,7 +97,15 @@ class WasmRunner:
         self._modules = {counted: ModelCache[Module | Component]() for counted in (False, True)}
         self._alarm = _Alarm()
 
-    def run(self, cid: Cid, module: Path, shard: RunShard, folder: RunFolder, target: Path) -> None:
+    def run(
+        self,
+        cid: Cid,
+        module: Path,
+        shard: RunShard,
+        folder: RunFolder,
+        target: Path,
+        files: FileWatch,
+    ) -> None:
         """Run a WebAssembly module to completion under the shard's limits.
 
         Args:
@@ -105,6 +114,7 @@ class WasmRunner:
             shard: The arguments, environment and limits of the run.
             folder: The prepared folder with the module's inputs and files.
             target: The file that receives the module's stdout.
+            files: The limits on the module's files, whose errors are raised too.
 
         Raises:
             MeshError: "bad-module", "unknown-import", "fuel-limit", "wall-limit", "memory-limit" or
@@ -112,8 +122,8 @@ class WasmRunner:
         """
         with limits.memory(shard.memory_bytes):
             compiled = self._compiled(cid, module, counted=shard.fuel > 0)
-            with limits.file_size(shard.output_bytes_max):
-                _run(compiled, shard, folder, target, self._alarm)
+            with self._alarm.watching(_engine(shard.fuel > 0), shard.wall_ns / SECOND, files):
+                _run(compiled, shard, folder, target)
 
     def _compiled(self, cid: Cid, path: Path, *, counted: bool) -> Module | Component:
         modules = self._modules[counted]
@@ -126,41 +136,55 @@ class WasmRunner:
 
 
 class _Alarm:
-    """A timer that stops a module at its wall-clock limit, using wasmtime's epoch interruption.
+    """Stops a module that exceeds its time or file limits, using wasmtime's epoch interruption.
 
-    One thread serves all runs. It is woken only if the deadline moves earlier, so short runs cause
-    no thread switch.
+    One thread serves all runs. It sleeps for `SAMPLE_S` at a time and is woken only if it has gone
+    idle, so a series of short runs causes few thread switches.
     """
 
     def __init__(self) -> None:
         self._changed = threading.Condition()
-        self._engine: wasmtime.Engine | None = None
-        self._deadline = math.inf
+        self._run: tuple[wasmtime.Engine, float, FileWatch] | None = None
+        """The engine, the deadline and the file limits of the module that is running."""
+        self._is_idle = False
+        self._exceeded: MeshError | None = None
         threading.Thread(target=self._watch, daemon=True).start()
 
-    def set(self, seconds: float, engine: wasmtime.Engine) -> None:
-        """Interrupt the code running in `engine` after `seconds`, unless cancelled first."""
+    @contextmanager
+    def watching(self, engine: wasmtime.Engine, seconds: float, files: FileWatch) -> Iterator[None]:
+        """Interrupt the code in `engine` after `seconds`, or when `files` raises its error."""
         with self._changed:
-            deadline = time.monotonic() + seconds
-            if deadline < self._deadline:
+            self._run = (engine, time.monotonic() + seconds, files)
+            self._exceeded = None
+            if self._is_idle:
                 self._changed.notify()
-            self._deadline = deadline
-            self._engine = engine
-
-    def cancel(self) -> None:
-        with self._changed:
-            self._engine = None
+        try:
+            yield
+        finally:
+            with self._changed:
+                self._run = None
+            if self._exceeded is not None:
+                raise self._exceeded
 
     def _watch(self) -> None:
         with self._changed:
             while True:
-                left_s = self._deadline - time.monotonic()
-                if left_s > 0:
-                    self._changed.wait(None if left_s == math.inf else left_s)
+                self._is_idle = self._run is None
+                if self._is_idle:
+                    self._changed.wait()
+                    self._is_idle = False
+                self._changed.wait(SAMPLE_S)
+                if self._run is None:
                     continue
-                if self._engine is not None:
-                    self._engine.increment_epoch()
-                self._deadline = math.inf
+                engine, deadline, files = self._run
+                try:
+                    files.sample()
+                except MeshError as error:
+                    self._exceeded = error
+                except (MemoryError, OSError):  # the module has used up what this process may have
+                    pass
+                if self._exceeded is not None or time.monotonic() >= deadline:
+                    engine.increment_epoch()
 
 
 def _compile(engine: wasmtime.Engine, data: bytes) -> Module | Component:
@@ -251,9 +275,7 @@ def _linker(engine: wasmtime.Engine) -> wasmtime.Linker:
     return linker
 
 
-def _run(
-    module: Module | Component, shard: RunShard, folder: RunFolder, target: Path, alarm: _Alarm
-) -> None:
+def _run(module: Module | Component, shard: RunShard, folder: RunFolder, target: Path) -> None:
     engine = _engine(shard.fuel > 0)
     store = Store(engine)
     store.set_limits(
@@ -267,7 +289,6 @@ def _run(
         store.set_fuel(shard.fuel)
     store.set_epoch_deadline(1)
     store.set_wasi(_wasi(shard, folder, target))
-    alarm.set(shard.wall_ns / SECOND, engine)
     try:
         if isinstance(module, Module):
             _start_module(module, store)
@@ -283,7 +304,6 @@ def _run(
     except WasmtimeError as error:
         raise _wasmtime_error(error, shard) from None
     finally:
-        alarm.cancel()
         store.close()
 
 

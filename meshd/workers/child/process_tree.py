@@ -1,0 +1,109 @@
+"""Finds the descendants of a worker, and measures the memory and the files that they hold."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import stat
+import sys
+from collections.abc import Iterable
+from pathlib import Path
+
+import psutil
+
+_LOAD = Path("/proc/loadavg")
+"""The Linux file whose last field is the process id that the kernel assigned most recently."""
+
+
+class ProcessTree:
+    """Tracks the descendants of this process without examining the machine's other processes.
+
+    A worker is a subreaper, so a process is its descendant either for life or never. On Linux, each
+    new process is therefore classified once, and /proc is listed only after the kernel has assigned
+    a new process id. (Some kernels lack /proc/PID/task/TID/children.) Other systems ask psutil.
+    """
+
+    def __init__(self) -> None:
+        self._listed: set[tuple[str, int]] = set()
+        """The name and inode of each process in /proc. The inode reveals a reused process id."""
+        self._members: set[int] = set()
+        self._newest = (b"", b"")
+        """The newest process id at the last two listings. A process appears after its id does."""
+
+    def pids(self) -> set[int]:
+        """Return the ids of all descendants, including those that have not been reaped."""
+        if sys.platform != "linux":
+            return {child.pid for child in psutil.Process().children(recursive=True)}
+        newest = _LOAD.read_bytes().split()[-1]
+        if self._newest != (newest, newest):
+            self._newest = (self._newest[1], newest)
+            self._update()
+        return self._members
+
+    def _update(self) -> None:
+        with os.scandir("/proc") as entries:
+            listed = {(entry.name, entry.inode()) for entry in entries if entry.name.isdigit()}
+        parents = {int(name): _parent(name) for name, _ in listed - self._listed}
+        members = {pid for pid in self._members if pid not in parents and psutil.pid_exists(pid)}
+        members.add(os.getpid())
+        while born := {pid for pid, parent in parents.items() if parent in members} - members:
+            members |= born
+        # If a parent ended during the listing, its child has a new parent by the next listing.
+        living = {int(name) for name, _ in listed} - {pid for pid in parents if parents[pid] < 0}
+        unsure = {str(pid) for pid, parent in parents.items() if parent and parent not in living}
+        self._listed = {entry for entry in listed if entry[0] not in unsure}
+        self._members = members - {os.getpid()}
+
+
+def _parent(pid: str) -> int:
+    """Return the id of a Linux process's parent, or -1 if the process has ended."""
+    try:
+        return int(Path("/proc", pid, "stat").read_bytes().rpartition(b")")[2].split()[1])
+    except (OSError, IndexError):
+        return -1
+
+
+def resident_bytes(pid: int) -> int:
+    """Return the resident set size (RSS) of a process, or 0 if it has ended."""
+    try:
+        if sys.platform != "linux":
+            return int(psutil.Process(pid).memory_info().rss)
+        pages = int(Path(f"/proc/{pid}/statm").read_bytes().split()[1])
+    except (psutil.Error, OSError, IndexError):
+        return 0
+    return pages * os.sysconf("SC_PAGE_SIZE")
+
+
+def proportional_bytes(pid: int) -> int:
+    """Return the proportional set size (PSS) of a process, or its RSS where that is unknown.
+
+    The PSS divides each shared page among the processes that map it. The kernel walks the page
+    tables to compute it, so it costs far more than the RSS.
+    """
+    try:
+        rollup = Path(f"/proc/{pid}/smaps_rollup").read_bytes()
+        return int(rollup.partition(b"\nPss:")[2].split()[0]) * 1024
+    except (OSError, IndexError):
+        return resident_bytes(pid)
+
+
+def open_files(pids: Iterable[int]) -> tuple[int, int]:
+    """Measure the files that these processes have open. Both numbers are 0 without /proc.
+
+    Returns:
+        The highest number of descriptors that one process has, and the disk space in bytes of the
+        open files that have no name, such as those of tmpfile(3).
+    """
+    most = 0
+    unnamed: dict[tuple[int, int], int] = {}
+    for pid in pids:
+        descriptors: list[os.DirEntry[str]] = []
+        with contextlib.suppress(OSError):  # the process has ended
+            descriptors = list(os.scandir(f"/proc/{pid}/fd"))
+        most = max(most, len(descriptors))
+        for descriptor in descriptors:
+            with contextlib.suppress(OSError):  # the file has been closed
+                status = descriptor.stat()
+                if stat.S_ISREG(status.st_mode) and not status.st_nlink:
+                    unnamed[status.st_dev, status.st_ino] = status.st_blocks * 512
+    return most, sum(unnamed.values())
