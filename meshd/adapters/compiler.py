@@ -8,13 +8,15 @@ from __future__ import annotations
 import subprocess
 import sys
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 
 from meshd.adapters.processes import usable_cores
 from meshd.adapters.terminal import print_status
 from meshd.kernels import all_kernels
 from meshd.kernels.cache import cache_folder, cache_roots, cached_kernels, is_warm, mark_warm
+from meshd.lattice.kernels import KERNELS, PACKAGE
+from meshd.lattice.warm_up import compile_lattice
 from meshd.routing import warm_up
 from meshd.watchdog import REPORT_S
 
@@ -38,6 +40,25 @@ def compile_kernels(report: Callable[[str], None]) -> None:
     report("the kernels are compiled")
 
 
+def compile_lattice_kernels(report: Callable[[str], None]) -> None:
+    """Compile the kernels of the link policy `lattice`, or load them from their cache.
+
+    They are not part of the installation, because most users never need them. A child process
+    compiles them, so that this one neither keeps the compiler's memory nor ignores Ctrl-C.
+    """
+    if is_warm(PACKAGE):
+        compile_lattice()
+        return
+    report("compiling the lattice kernels for this processor: about 20 s of CPU time, only once")
+    if cache_folder(PACKAGE) is None:
+        report("warning: they cannot be cached; set NUMBA_CACHE_DIR to a writable folder")
+    else:
+        _run_in_children([compile_lattice])
+    compile_lattice()
+    if cached_kernels(PACKAGE) >= {kernel.name for kernel in KERNELS}:
+        mark_warm(PACKAGE)
+
+
 def _compile_in_children() -> None:
     """Fill the kernel cache from child processes.
 
@@ -45,9 +66,14 @@ def _compile_in_children() -> None:
     when they exit.
     """
     halves = (warm_up.compile_plans, warm_up.compile_routes)
+    _run_in_children(halves if usable_cores() > 1 else (warm_up.compile_all,))
+
+
+def _run_in_children(parts: Iterable[Callable[[], object]]) -> None:
+    """Call each of some functions in a child process of its own, and wait for all of them."""
     with ExitStack() as stack:
         children = []
-        for part in halves if usable_cores() > 1 else (warm_up.compile_all,):
+        for part in parts:
             code = f"from {part.__module__} import {part.__name__} as part; part()"
             command = [sys.executable, "-P", "-c", code]
             children.append(

@@ -23,8 +23,8 @@ from meshd.sky.timescale import parse_duration
 from protocols.errors import InputError
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 
-Lasers: TypeAlias = Literal["plus-grid", "fitted", "nearest", "listed"]
-Ground: TypeAlias = Literal["all", "highest", "longest"]
+Lasers: TypeAlias = Literal["plus-grid", "fitted", "nearest", "listed", "lattice"]
+Ground: TypeAlias = Literal["all", "highest", "longest", "relays"]
 
 BUILT_IN_ROUTING = "delay"
 """The name by which users select the built-in routing rule, which minimises arrival time."""
@@ -41,6 +41,25 @@ FITTED_MAX = 120_000
 That policy links the shells to each other, which takes half a minute to compute at this size.
 """
 
+LATTICE_SLOTS_MIN = 3
+"""Minimum number of satellites in each orbital plane under the policy `lattice`."""
+
+LATTICE_ACQUISITION_MAX_NS = 30 * SECOND
+"""Maximum acquisition time under `lattice`, which takes motion during it as a straight line."""
+
+_NOT_IN_LATTICE = (
+    "terminals",
+    "cross_plane_latitude_max_deg",
+    "isl_range_min_km",
+    "sun_exclusion_deg",
+    "age_margin",
+    "ground_range_max_km",
+    "antennas",
+    "tick_ns",
+    "routing",
+)
+"""The settings that `lattice` does not model, and that must therefore keep their defaults."""
+
 
 @dataclass(frozen=True, slots=True)
 class LinkPolicy:
@@ -53,6 +72,8 @@ class LinkPolicy:
     - `fitted` selects long-lived pairs among the satellites of a real catalogue.
     - `nearest` selects the nearest pairs afresh at every multiple of `tick_ns`.
     - `listed` uses the pairs that were loaded with the constellation.
+    - `lattice` computes the pairs of Walker shells by arithmetic, and needs no contact plan. See
+      `meshd/lattice`.
     - `own` uses the pairs that the user's function `links` returns at every multiple of `step_ns`.
 
     A selected pair has a contact only while it also meets the geometric limits in the other fields.
@@ -91,8 +112,9 @@ class LinkPolicy:
     ground: Ground = "all"
     """The method by which a ground station selects satellites.
 
-    `all` links to every satellite in view. The other methods give each antenna one satellite per 15
-    s slot: the `highest` ones, or those that stay in view `longest`.
+    `all` links to every satellite in view. Two methods give each antenna one satellite per 15 s
+    slot: the `highest` ones, or those that stay in view `longest`. Under `lattice`, `all` means the
+    access shells, and `relays` only the relay shells.
     """
     ground_range_max_km: float | None = None
     """Maximum length of a ground link.
@@ -129,7 +151,7 @@ class LinkPolicy:
         release 0.1.0 is included only if it affects the links.
         """
         values = {field.name: getattr(self, field.name) for field in fields(self)}
-        if self.rules == 1 or self.isl in ("plus-grid", "listed"):
+        if self.rules == 1 or self.isl in ("plus-grid", "listed", "lattice"):
             del values["rules"]
         if self.links is None:
             del values["step_ns"]
@@ -149,6 +171,28 @@ def function_digests(code: str) -> dict[str, str]:
 
 def policy_for(sky: Sky) -> LinkPolicy:
     """Return the default link policy for a constellation.
+
+    Walker shells with more than `FITTED_MAX` satellites get `lattice` if they suit it. Every other
+    constellation gets a policy that makes a contact plan.
+    """
+    if sky.n_satellites > FITTED_MAX and _unfit_for_lattice(sky) is None:
+        return _lattice_policy(sky)
+    return _planned_policy(sky)
+
+
+def _lattice_policy(sky: Sky) -> LinkPolicy:
+    """Return the defaults of `lattice`, whose link classes are designed for these terminals."""
+    return LinkPolicy(
+        isl="lattice",
+        min_elevation_deg=min((shell.min_elevation_deg for shell in sky.shells), default=25.0),
+        isl_range_max_km=4_500.0,
+        slew_max_deg_s=1.0,
+        acquisition_ns=15 * SECOND,
+    )
+
+
+def _planned_policy(sky: Sky) -> LinkPolicy:
+    """Return the default among the link policies that make a contact plan.
 
     A constellation that was loaded with its own links keeps them (`listed`). A single Walker shell
     gets +Grid, and a cluster of satellites gets `nearest`. A real catalogue gets `fitted`. So do
@@ -212,14 +256,55 @@ def policy_with(sky: Sky, rules: Mapping[str, Any]) -> LinkPolicy:
         message = "step only applies to a link function of your own: add isl=FILE.py:FUNCTION"
         raise InputError("bad-policy", message)
     given["routing"] = routing_of(given.get("routing"))
-    default = policy_for(sky)
+    is_lattice = given.get("isl", policy_for(sky).isl) == "lattice"
+    default = _lattice_policy(sky) if is_lattice else _planned_policy(sky)
     if given.get("isl", default.isl) != default.isl:
         # The default latitude limit is meant only for the cross-plane lasers of +Grid.
         default = replace(default, cross_plane_latitude_max_deg=None)
     if "min_elevation_deg" in given:
         # A maximum ground range would override the elevation that the user asked for.
         default = replace(default, ground_range_max_km=None)
-    return check_policy(replace(default, **given))
+    policy = check_policy(replace(default, **given))
+    return check_lattice(sky, policy) if is_lattice else policy
+
+
+def check_lattice(sky: Sky, policy: LinkPolicy) -> LinkPolicy:
+    """Return a `lattice` policy unchanged if it can be applied in full to a constellation.
+
+    Raises:
+        InputError: "bad-policy" if the orbits do not suit a lattice, or if it would have to ignore
+            a setting.
+    """
+    if problem := _unfit_for_lattice(sky):
+        raise InputError("bad-policy", f"the link policy lattice {problem}; use isl=fitted")
+    plain = LinkPolicy()
+    unused = [name for name in _NOT_IN_LATTICE if getattr(policy, name) != getattr(plain, name)]
+    if policy.ground not in ("all", "relays"):
+        unused.insert(0, f"ground={policy.ground}")
+    if unused:
+        message = (
+            f"the link policy lattice does not support {unused[0].removesuffix('_ns')}: leave it "
+            f"out, or use isl=fitted with at most {FITTED_MAX:,} satellites"
+        )
+        raise InputError("bad-policy", message)
+    if policy.ground == "relays" and not any(shell.relay for shell in sky.shells):
+        raise InputError("bad-policy", "ground=relays needs a relay shell, as spacex-odc has")
+    if policy.acquisition_ns > LATTICE_ACQUISITION_MAX_NS:
+        limit_s = LATTICE_ACQUISITION_MAX_NS // SECOND
+        message = f"the link policy lattice supports an acquisition time of at most {limit_s} s"
+        raise InputError("bad-policy", message)
+    return policy
+
+
+def _unfit_for_lattice(sky: Sky) -> str | None:
+    """Return what the policy `lattice` needs and a constellation lacks, or None."""
+    if not sky.shells:
+        return "needs Walker shells, from a preset or a constellation code"
+    if any(shell.ellipse for shell in sky.shells):
+        return "needs circular orbits"
+    if min(shell.slots for shell in sky.shells) < LATTICE_SLOTS_MIN:
+        return f"needs at least {LATTICE_SLOTS_MIN} satellites in each plane"
+    return None
 
 
 def routing_of(rule: UserFunction | str | None) -> UserFunction | None:
@@ -278,6 +363,8 @@ def _check_names(policy: LinkPolicy) -> None:
         known = ", ".join(get_args(Ground))
         message = f"no ground policy is called {policy.ground!r}; there are {known}"
         raise InputError("bad-policy", message)
+    if policy.ground == "relays" and policy.isl != "lattice":
+        raise InputError("bad-policy", "ground=relays needs the link policy lattice")
 
 
 def check_policy(policy: LinkPolicy) -> LinkPolicy:

@@ -51,11 +51,23 @@ from protocols.types import Duration, Instant
 SELECTING = ("fitted", "nearest", "own")
 """The laser policies whose pairs of satellites change over time. The others have fixed pairs."""
 
+NO_PLAN = (
+    "this needs a contact plan, and the link policy lattice makes none: use meshd route, links, "
+    "topology or region show, or a constellation such as odc-10k with its default policy"
+)
+"""The message with which everything that needs a contact plan refuses a lattice."""
+
 _BUILDER = "builder"  # of a plan, in its cache
 """The key in `ContactPlan.cache` under which a plan keeps its `PlanBuilder`."""
 
 _PAIRS_AT_ONCE = 100_000
 """Number of (satellite, station) pairs that are searched for passes in one batch."""
+
+
+def check_plannable(policy: LinkPolicy) -> None:
+    """Raise InputError "bad-policy" if a link policy makes no contact plan."""
+    if policy.isl == "lattice":
+        raise InputError("bad-policy", NO_PLAN)
 
 
 def build_plan(
@@ -86,6 +98,7 @@ def build_plan(
     check_policy(policy)
     if not start < end:
         raise InputError("bad-window", f"a plan must end after it starts: [{start}, {end})")
+    check_plannable(policy)
     if policy.isl == "plus-grid" and not sky.shells:
         raise InputError("bad-policy", "plus-grid needs planes and slots; a catalogue has none")
     if policy.isl == "listed" and sky.wiring is None:
@@ -282,7 +295,8 @@ class PlanBuilder:
                 "plan-too-large", f"more than {CONTACTS_MAX} contacts: shorten the window"
             )
         digest = plan_digest(sky.digest, policy.code, *self.window)
-        header = PlanHeader(sky.digest, policy.code, digest, sky.names, sky.kinds, *self.window)
+        sites = tuple(sky.names), tuple(sky.kinds)
+        header = PlanHeader(sky.digest, policy.code, digest, *sites, *self.window)
         light_time_ns = self.trajectory.light_time_ns
         plan = assemble(header, columns, self.trajectory, light_time_ns, failures, like)
         plan.cache[_BUILDER] = self

@@ -101,8 +101,8 @@ def decode_plan(data: bytes, sky: Sky) -> ContactPlan:
         sky_digest=head.sky_digest,
         policy_code=head.policy_code,
         digest=plan_digest(head.sky_digest, head.policy_code, head.start, head.end),
-        names=sky.names,
-        kinds=sky.kinds,
+        names=tuple(sky.names),
+        kinds=tuple(sky.kinds),
         start=head.start,
         end=head.end,
     )

@@ -181,7 +181,7 @@ def _tles(wiring: FixedLinks, sky: Sky, start: Instant, end: Instant) -> str:
         if not apart_km.max() <= DEVIATION_MAX_KM:
             message = (
                 f"Hypatia needs elements with the epoch {format_time(start)}, which would put "
-                f"{sky.names[apart_km.argmax()]} over {DEVIATION_MAX_KM:g} km from its true "
+                f"{sky.names[int(apart_km.argmax())]} over {DEVIATION_MAX_KM:g} km from its true "
                 "position: leave it out, or export a shorter span near the epoch of its elements"
             )
             raise InputError("not-hypatia", message)

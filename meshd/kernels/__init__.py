@@ -13,6 +13,7 @@ import sys
 from collections.abc import Callable
 from functools import cached_property
 from importlib import import_module
+from pathlib import Path
 from typing import Any, TypeVar, cast
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -62,19 +63,23 @@ def is_numba_loaded() -> bool:
 class Kernel:
     """A lazy proxy for a kernel's Numba dispatcher, so that Numba is imported only at first use.
 
-    It can be called both from Python and from other kernels.
+    It can be called both from Python and from other kernels. A kernel that is defined outside this
+    package passes its own package's directory as `package`, and is cached separately.
     """
 
-    def __init__(self, function: Callable[..., Any], options: dict[str, bool]) -> None:
+    def __init__(
+        self, function: Callable[..., Any], options: dict[str, bool], package: Path | None = None
+    ) -> None:
         self.name = f"{function.__module__.rpartition('.')[2]}.{function.__name__}"
         self._function = function
         self._options = options
+        self._package = package
 
     @cached_property
     def dispatcher(self) -> Any:
         from meshd.kernels.jit import dispatcher_of
 
-        return dispatcher_of(self._function, self.name, self._options)
+        return dispatcher_of(self._function, self.name, self._options, self._package)
 
     @property
     def _numba_type_(self) -> Any:

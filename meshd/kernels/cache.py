@@ -4,6 +4,9 @@ Numba's own cache is unsuitable. It raises an error at import if no directory is
 read from a read-only directory, and keeps a caller's stale code after a callee in another file has
 changed. This cache names its directory after a hash of everything that the code depends on, and
 stores one file per kernel and signature.
+
+Kernels that few users need live in a package of their own. The functions here take that package's
+directory as `package`, and then use a separate cache directory whose key also covers its sources.
 """
 
 from __future__ import annotations
@@ -46,11 +49,12 @@ class KernelCache(NullCache):
     A disk error or a corrupt file counts as a cache miss.
     """
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, package: Path | None = None) -> None:
         self._name = name
+        self._package = package
 
     def load_overload(self, sig: Any, target_context: Any) -> Any:
-        folder = cache_folder()
+        folder = cache_folder(self._package)
         if folder is None:
             return None
         try:
@@ -61,7 +65,7 @@ class KernelCache(NullCache):
         return _rebuild(target_context, *pickle.loads(data))
 
     def save_overload(self, sig: Any, cres: Any) -> None:
-        folder = cache_folder()
+        folder = cache_folder(self._package)
         assert not cres.library.has_dynamic_globals, f"{self._name} holds an address"
         if folder is None:
             return
@@ -75,12 +79,12 @@ class KernelCache(NullCache):
 
 
 @cache
-def cache_folder() -> Path | None:
+def cache_folder(package: Path | None = None) -> Path | None:
     """Return the first cache directory that holds all kernels, or else the first writable one.
 
     Returns None if there is neither.
     """
-    name = _fingerprint()
+    name = _fingerprint(package)
     folders = [root / name for root in cache_roots()]
     return next(filter(_is_complete, folders), None) or next(filter(_can_write, folders), None)
 
@@ -96,22 +100,22 @@ def cache_roots() -> list[Path]:
     return [*chosen, _SOURCES / "__pycache__", *([users] if users.is_absolute() else [])]
 
 
-def cached_kernels() -> set[str]:
+def cached_kernels(package: Path | None = None) -> set[str]:
     """Return the names of the kernels whose machine code is cached on disk."""
-    folder = cache_folder()
+    folder = cache_folder(package)
     files = folder.glob(f"*{_SUFFIX}") if folder else ()
     return {file.name.rpartition("-")[0] for file in files}
 
 
-def is_warm() -> bool:
+def is_warm(package: Path | None = None) -> bool:
     """Return whether all kernels are cached on disk for the current sources and this CPU."""
-    folder = cache_folder()
+    folder = cache_folder(package)
     return folder is not None and _is_complete(folder)
 
 
-def mark_warm() -> None:
+def mark_warm(package: Path | None = None) -> None:
     """Write the marker file that indicates that all kernels are cached on disk."""
-    if folder := cache_folder():
+    if folder := cache_folder(package):
         with suppress(OSError):
             (folder / _COMPLETE).touch()
 
@@ -132,12 +136,13 @@ def _can_write(folder: Path) -> bool:
     return True
 
 
-def _fingerprint() -> str:
+def _fingerprint(package: Path | None) -> str:
     """Return the cache key: a hash of the kernel sources, the compiler and the CPU.
 
     The CPU is included because different machines may share a disk or an image.
     """
-    sources = [path.read_bytes() for path in sorted(_SOURCES.glob("*.py"))]
+    folders = (_SOURCES, package) if package else (_SOURCES,)
+    sources = [path.read_bytes() for folder in folders for path in sorted(folder.glob("*.py"))]
     processor = [binding.get_process_triple(), binding.get_host_cpu_name()]
     with suppress(RuntimeError):  # LLVM cannot detect CPU features on every system
         processor.append(binding.get_host_cpu_features().flatten())

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any
 
 from numba import njit
@@ -14,11 +15,13 @@ from numba import njit
 from meshd.kernels.cache import KernelCache
 
 
-def dispatcher_of(function: Callable[..., Any], name: str, options: dict[str, bool]) -> Any:
+def dispatcher_of(
+    function: Callable[..., Any], name: str, options: dict[str, bool], package: Path | None
+) -> Any:
     """Wrap a function in a Numba dispatcher that releases the GIL and uses meshd's disk cache."""
     compile_as: Callable[..., Any] = njit
     dispatcher = compile_as(nogil=True, fastmath=False, error_model="numpy", **options)(function)
-    dispatcher._cache = KernelCache(name)
+    dispatcher._cache = KernelCache(name, package)
     return dispatcher
 
 

@@ -108,5 +108,5 @@ def _city(place: str, sky: Sky) -> GroundStation:
     try:
         return find_city(place)
     except NotFound:
-        known = [*(row[0] for row in CITIES), *sky.names]
+        known = [*(row[0] for row in CITIES), *sky.suggested_names()]
         raise not_found("unknown-site", "satellite or city", place, known) from None

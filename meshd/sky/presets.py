@@ -217,6 +217,45 @@ def _rings(name: str, every_10_km: tuple[int, int], slots: int) -> tuple[Shell, 
     )
 
 
+_FILED_GROUPS: tuple[tuple[tuple[int, int], tuple[int, int] | None, int, int, int], ...] = (
+    ((550, 568), (26, 32), 8, 30, 333),
+    ((565, 585), None, 8, 2, 4_999),
+    ((686, 718), (30, 30), 21, 30, 333),
+    ((707, 744), None, 19, 2, 5_565),
+    ((946, 978), (30, 30), 21, 30, 333),
+    ((967, 1_002), None, 18, 2, 5_770),
+)
+"""The six groups of SpaceX's letter to the FCC of 2026-05-29, which we know second hand.
+
+The columns are altitudes in km, inclinations in degrees (None: sun-synchronous), shells, planes and
+satellites per plane. The letter allows 10, 10, 25, 22, 25 and 22 shells, which hold 1,198,120
+satellites. The counts here are scaled to the cap of a million by the largest remainder method.
+"""
+
+
+@cache
+def _spacex_odc() -> tuple[Shell, ...]:
+    """Return the filed shells group by group, followed by Starlink's first shell as relays.
+
+    The even spacing of a group's shells, their phasing, the dawn-dusk nodes and the relays are our
+    assumptions.
+    """
+    shells = []
+    for group, (altitudes, tilts, count, planes, slots) in enumerate(_FILED_GROUPS, 1):
+        for index in range(count):
+            share = index / (count - 1)
+            altitude_km = round(altitudes[0] + share * (altitudes[1] - altitudes[0]), 1)
+            if tilts is None:
+                tilt_deg = sun_synchronous_deg(altitude_km)
+            else:
+                tilt_deg = tilts[0] + share * (tilts[1] - tilts[0])
+            name = f"spacex-odc-{group}-{index + 1}"
+            shell = Shell(name, planes, slots, altitude_km, round(tilt_deg, 3), "delta", 0)
+            node_deg = 0.0 if tilts else round(_DUSK_DEG, 3)
+            shells.append(replace(shell, raan_offset_deg=node_deg, phasing=best_phasing(shell)))
+    return (*shells, replace(PRESETS["starlink-1"], relay=True))
+
+
 @cache
 def _cluster() -> tuple[Shell, ...]:
     """Return a formation of 81 satellites within 1 km: a centre and rings of 8, 16, 24 and 32.
@@ -281,6 +320,12 @@ _GROUPS: tuple[tuple[str, str, Callable[[], tuple[Shell, ...]]], ...] = (
     ("odc-10k", f"{_ODC} 50 km; a hundredth of it", partial(_data_centre, "odc-10k", 12, 28)),
     ("odc-100k", f"{_ODC} 50 km; a tenth of it", partial(_data_centre, "odc-100k", 33, 101)),
     ("odc-1m", f"{_ODC} 50 km; up to a million", partial(_data_centre, "odc-1m", 33, 1_010)),
+    (
+        "spacex-odc",
+        "SpaceX's letter of 2026-05-29, scaled to its cap: 998,674 in 95 shells; shell spacing, "
+        "phasing and 1,584 Starlink relays are assumed",
+        _spacex_odc,
+    ),
     (
         "sunrise",
         "after Project Sunrise (March 2026): 51,600, planes 10 km apart, 400 in each; "

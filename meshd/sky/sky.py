@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
 from typing import Literal, TypeAlias
 
@@ -19,6 +19,7 @@ from meshd.sky.hypatia_presets import HYPATIA_RULES, preset_folder
 from meshd.sky.presets import shells_of
 from meshd.sky.propagate import Joined, PropagationFailure, Propagator, Sgp4, States
 from meshd.sky.secular import propagator_of_shells
+from meshd.sky.site_list import SiteList, computed_names
 from meshd.sky.stations import (
     GroundStation,
     check_station,
@@ -35,6 +36,9 @@ from protocols.types import Instant
 
 Kind: TypeAlias = Literal["satellite", "ground"]
 
+NAMES_STORED_MAX = 120_000
+"""Maximum number of satellites in Walker shells whose names are stored rather than computed."""
+
 
 @dataclass(frozen=True, slots=True)
 class Sky:
@@ -44,8 +48,9 @@ class Sky:
     order given.
     """
 
-    names: tuple[str, ...]
-    kinds: tuple[Kind, ...]
+    names: Sequence[str] = field(compare=False)
+    """The name of each site: a tuple, or a `SiteList` above `NAMES_STORED_MAX` satellites."""
+    kinds: Sequence[Kind] = field(compare=False)
     digest: str
     """A SHA-256 hash (hex) of the orbits, fixed links and stations.
 
@@ -101,9 +106,19 @@ class Sky:
         """
         site = _find(fold(name), self._index, self.shells)
         if site is None:
-            known = (*(station.name for station in self.stations), *self.names)
-            raise not_found("unknown-site", "site", name, known)
+            raise not_found("unknown-site", "site", name, self.suggested_names())
         return site
+
+    def suggested_names(self) -> Iterable[str]:
+        """Return the names to suggest for an unknown site, with the stations first.
+
+        A very large constellation offers only the first and last satellite of each shell.
+        """
+        stations = [station.name for station in self.stations]
+        if not isinstance(self.names, SiteList):
+            return (*stations, *self.names)
+        firsts = [f"{shell.name}-1-1" for shell in self.shells]
+        return (*stations, *firsts, *(f"{s.name}-{s.planes}-{s.slots}" for s in self.shells))
 
     def states(self, at: Instant) -> States:
         """Return the inertial positions (km) and velocities (km/s) of all sites at one instant.
@@ -136,7 +151,7 @@ class Sky:
 
     def with_stations(self, stations: Sequence[GroundStation]) -> Sky:
         """Return a copy with the same satellites and with `stations` replacing the stations."""
-        names = self.names[: self.n_satellites]
+        names = None if isinstance(self.names, SiteList) else self.names[: self.n_satellites]
         return _sky(self.satellites, names, stations, self.shells, self._content, self.wiring)
 
     def with_elements(self, satellite: int, elements: Elements) -> Sky:
@@ -191,8 +206,13 @@ def sky_from_shells(shells: Sequence[Shell], stations: Sequence[GroundStation] =
         raise InputError("duplicate-name", "two shells have the same name")
     if sum(shell.total for shell in checked) > SATELLITES_MAX:
         raise InputError("bad-shell", f"at most {SATELLITES_MAX} satellites in one sky")
-    names = tuple(name for shell in checked for name in shell.satellite_names())
-    content = "".join(f"shell {shell.name} {code_of(shell)}\n" for shell in checked)
+    names = None
+    if sum(shell.total for shell in checked) <= NAMES_STORED_MAX:
+        names = tuple(name for shell in checked for name in shell.satellite_names())
+    content = "".join(
+        f"{'relay' if shell.relay else 'shell'} {shell.name} {code_of(shell)}\n"
+        for shell in checked
+    )
     return _sky(propagator_of_shells(checked), names, stations, checked, content)
 
 
@@ -261,23 +281,35 @@ def site_names(elements: Sequence[Elements]) -> tuple[str, ...]:
 
 def _sky(
     satellites: Propagator,
-    satellite_names: Sequence[str],
+    satellite_names: Sequence[str] | None,
     stations: Sequence[GroundStation],
     shells: tuple[Shell, ...],
     content: str,
     wiring: FixedLinks | None = None,
 ) -> Sky:
+    """Assemble a `Sky`. If `satellite_names` is None, names are computed from the shells."""
     placed = tuple(check_station(station) for station in stations)
-    names = (*satellite_names, *(station.name for station in placed))
-    first = len(satellite_names) if shells else 0
+    station_names = [station.name for station in placed]
+    grounds: list[Kind] = ["ground"] * len(placed)
+    names: Sequence[str]
+    kinds: Sequence[Kind]
+    if satellite_names is None:
+        names = computed_names(shells, station_names)
+        kinds = SiteList(satellites.count, _satellite_kind, grounds)
+    else:
+        names = (*satellite_names, *station_names)
+        kinds = (*map(_satellite_kind, range(len(satellite_names))), *grounds)
+    first = len(names) - len(placed) if shells else 0
     index: dict[str, int] = {}
     for site, name in enumerate(names[first:], start=first):
         if index.setdefault(fold(name), site) != site or _find(fold(name), {}, shells) is not None:
             raise InputError("duplicate-name", f"two sites are called {name!r}")
-    kinds: list[Kind] = ["satellite"] * len(satellite_names)
-    kinds += ["ground"] * len(placed)
     digest = hashlib.sha256((content + _stations_digest_text(placed)).encode()).hexdigest()
-    return Sky(names, tuple(kinds), digest, satellites, placed, shells, wiring, index, content)
+    return Sky(names, kinds, digest, satellites, placed, shells, wiring, index, content)
+
+
+def _satellite_kind(site: int) -> Kind:
+    return "satellite"
 
 
 def _stations_digest_text(stations: Sequence[GroundStation]) -> str:

@@ -58,6 +58,8 @@ class Shell:
     If given, `altitude_km` must be the mean of the two altitudes, and the satellites of a plane are
     evenly spaced in mean anomaly.
     """
+    relay: bool = False
+    """Whether the satellites only forward packets, and run no jobs."""
 
     @property
     def total(self) -> int:

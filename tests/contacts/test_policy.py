@@ -84,7 +84,7 @@ def test_several_shells_become_one_mesh_and_a_single_shell_keeps_its_grid() -> N
     graph = nx.Graph(plan.open_at(start))
     assert len(max(nx.connected_components(graph), key=len)) == sky.n_satellites
     assert policy_for(sky_from_preset("starlink-1")).isl == "plus-grid"
-    assert policy_for(sky_from_preset("odc-1m")).isl == "plus-grid"
+    assert policy_for(sky_from_preset("odc-1m")).isl == "lattice"
 
 
 def test_only_a_grid_limits_the_latitude_of_links_across_planes() -> None:

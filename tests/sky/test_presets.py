@@ -38,6 +38,7 @@ TOTALS = {
     "odc-10k": 10_080,
     "odc-100k": 99_990,
     "odc-1m": 999_900,
+    "spacex-odc": 998_674 + 1_584,
     "sunrise": 51_600,
     "starcloud": 88_000,
     "suncatcher": 81,
@@ -55,7 +56,7 @@ def test_every_group_has_the_total_of_its_filing() -> None:
     groups = {name: c.shells for name, c in CONSTELLATIONS.items() if name not in PRESETS}
     assert {name: sum(s.total for s in shells) for name, shells in groups.items()} == TOTALS
     assert all(c.source for c in CONSTELLATIONS.values())
-    names = [shell.name for shells in groups.values() for shell in shells]
+    names = [shell.name for shells in groups.values() for shell in shells if not shell.relay]
     assert all(check_shell(shell) for shells in groups.values() for shell in shells)
     assert len(names) == len(set(names))
 

@@ -36,7 +36,7 @@ class SkyView:
     def __init__(self, sky: Sky, policy: LinkPolicy) -> None:
         self._sky = sky
         self._policy = policy
-        self.names = sky.names[: sky.n_satellites]
+        self.names = tuple(sky.names[: sky.n_satellites])
         """The name of each satellite."""
         self.terminals = policy.terminals
         """The number of laser terminals, and thus the maximum number of links, per satellite."""

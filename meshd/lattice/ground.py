@@ -1,0 +1,129 @@
+"""Ground access in a lattice: which shells stations use, and which satellites they see when."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+import numpy as np
+from numpy.typing import NDArray
+
+from meshd.contacts.link_policy import LinkPolicy
+from meshd.lattice.kernels.orbits import TURN, LatticeTables, above_horizon
+from meshd.sky.stations import GroundStation, ecef_km, to_inertial, zenith
+from meshd.sky.timescale import EARTH_ROTATION_RAD_S, FloatArray, IntArray
+from meshd.sky.walker import WALKER_EPOCH, Shell
+from protocols.types import SECOND
+
+OPEN_SATELLITES_MAX = 20_000
+"""Maximum number of satellites for which stations may use every shell of a lattice."""
+
+GROUP_GAP_KM = 100.0
+"""Maximum difference in altitude between consecutive shells of one group."""
+
+GROUP_TILT_DEG = 10.0
+"""Maximum difference in inclination between consecutive shells of one group."""
+
+ZENITH_TILT = math.radians(0.25)
+"""An upper bound of the angle between a station's zenith and its direction from Earth's centre."""
+
+
+def access_shells(shells: Sequence[Shell], policy: LinkPolicy) -> tuple[int, ...]:
+    """Return the indices of the shells whose satellites link to ground stations.
+
+    A station under a million satellites sees tens of thousands. It therefore uses only the relay
+    shells and the lowest shell of each group of similar shells. Of a deep stack of dense rings it
+    also uses the highest, which is visible from a much wider band.
+    """
+    if policy.ground == "relays":
+        return tuple(number for number, shell in enumerate(shells) if shell.relay)
+    if sum(shell.total for shell in shells) <= OPEN_SATELLITES_MAX:
+        return tuple(range(len(shells)))
+    groups: list[list[int]] = []
+    for number in sorted(range(len(shells)), key=lambda number: shells[number].altitude_km):
+        group = next((each for each in groups if _is_next(shells[each[-1]], shells[number])), None)
+        if group is None:
+            groups.append([number])
+        else:
+            group.append(number)
+    chosen = {group[0] for group in groups}
+    for group in groups:
+        depth_km = shells[group[-1]].altitude_km - shells[group[0]].altitude_km
+        if depth_km > GROUP_GAP_KM and shells[group[-1]].planes <= 2:
+            chosen.add(group[-1])
+    return tuple(sorted(chosen))
+
+
+def _is_next(lower: Shell, shell: Shell) -> bool:
+    """Return whether a shell continues the group whose highest shell so far is `lower`."""
+    return (
+        not (lower.relay or shell.relay)
+        and shell.altitude_km - lower.altitude_km <= GROUP_GAP_KM
+        and abs(shell.inclination_deg - lower.inclination_deg) <= GROUP_TILT_DEG
+    )
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Horizon:
+    """Finds the satellites of some shells that are above a minimum elevation at a station.
+
+    Times are whole seconds after `WALKER_EPOCH`.
+    """
+
+    tables: LatticeTables
+    elevation: float
+    """The minimum elevation in radians."""
+    rings: NDArray[np.void]
+    """The `SHELL` record of each ring of the shells."""
+    planes: IntArray
+    """The plane of each ring within its shell."""
+
+    @classmethod
+    def of(cls, tables: LatticeTables, shells: Sequence[int], elevation_deg: float) -> Horizon:
+        records = tables.shells[list(shells)]
+        planes = np.concatenate([np.arange(count) for count in records["planes"]])
+        return cls(tables, math.radians(elevation_deg), records.repeat(records["planes"]), planes)
+
+    def linked(
+        self, station: GroundStation, satellites: IntArray, first: int, seconds: int
+    ) -> NDArray[np.bool_]:
+        """Return whether each satellite is in view in each second: (satellites, seconds)."""
+        frames = station_frames(station, first, seconds + 1)
+        above = above_horizon(self.tables, satellites, first, frames, math.sin(self.elevation))
+        return above[:, :-1] & above[:, 1:]
+
+    def candidates(self, station: GroundStation, first: int, seconds: int) -> IntArray:
+        """Return a sorted superset of the satellites in view within `seconds` from `first`.
+
+        The part of a ring that a station sees is one arc, so no satellite is looked at singly.
+        """
+        rings = self.rings
+        middle = first + seconds // 2
+        x, y, z = station_frames(station, middle, 1)[0, 0]
+        radius_km = math.sqrt(x * x + y * y + z * z)
+        elevation = self.elevation - ZENITH_TILT
+        reach = np.arccos(radius_km * math.cos(elevation) / rings["radius"]) - elevation
+        reach += (rings["phase_rate"] + 2 * EARTH_ROTATION_RAD_S) * (seconds // 2 + 1)
+        node = rings["node"] + rings["node_rate"] * middle
+        node += self.planes * rings["arc"] / rings["planes"]
+        along = (x * np.cos(node) + y * np.sin(node)) / radius_km
+        across = (y * np.cos(node) - x * np.sin(node)) * rings["cos_i"] + z * rings["sin_i"]
+        across /= radius_km
+        nearest = np.maximum(np.hypot(along, across), 1e-12)
+        half = np.arccos(np.clip(np.cos(np.minimum(reach, math.pi)) / nearest, -1.0, 1.0))
+        centre = np.arctan2(across, along) - rings["phase"] - rings["phase_rate"] * middle
+        centre -= self.planes * rings["lead"]
+        slots = rings["slots"]
+        lowest = np.ceil((centre - half) * slots / TURN).astype(np.int64)
+        counts = np.floor((centre + half) * slots / TURN).astype(np.int64) - lowest + 1
+        counts = np.minimum(counts, slots)
+        ring = np.repeat(np.arange(len(rings)), counts)
+        slot = np.arange(ring.size) + (lowest - np.cumsum(counts) + counts)[ring]
+        return np.sort((rings["first"] + self.planes * slots)[ring] + slot % slots[ring])
+
+
+def station_frames(station: GroundStation, first: int, seconds: int) -> FloatArray:
+    """Return a station's inertial position and zenith at whole seconds, (seconds, 2, 3)."""
+    instants = WALKER_EPOCH + (first + np.arange(seconds, dtype=np.int64)) * SECOND
+    return to_inertial(np.concatenate([ecef_km([station]), zenith([station])]), instants)
