@@ -7,6 +7,7 @@ variables, `config.toml` in the daemon's home, and the defaults.
 from __future__ import annotations
 
 import os
+import sys
 import tomllib
 from collections.abc import Mapping
 from pathlib import Path
@@ -242,6 +243,18 @@ def load_config(
             f"{config.site!r} needs a constellation: add --constellation PRESET or --catalog FILE",
         )
     return config
+
+
+def up_command(home: Path, flags: Mapping[str, Any]) -> list[str]:
+    """Return the command line that runs `meshd up` in a home, with flags given by setting name."""
+    command = [sys.executable, "-P", "-m", "meshd.cli", "up", "--home", str(home)]
+    for key, value in flags.items():
+        name = key.replace("_", "-")
+        if isinstance(value, bool):
+            command.append(f"--{name}" if value else f"--no-{name}")
+        elif value is not None:
+            command += [f"--{name}={each}" for each in (value if key in LISTS else [value])]
+    return command
 
 
 def sources_of(home: Path, flags: Mapping[str, Any]) -> dict[str, str]:

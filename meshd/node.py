@@ -25,6 +25,7 @@ from meshd.core import (
     BlobUnwanted,
     BlobWanted,
     BootstrapAddressChanged,
+    DrainChanged,
     Draining,
     Effect,
     Event,
@@ -90,7 +91,7 @@ from meshd.stored_rows import check_rows
 from meshd.trust.policy import TrustPolicy
 from meshd.trust.trust import Trust
 from protocols.bounds import ADDRESSES_MAX
-from protocols.features import MODEL, NODE_FEATURES
+from protocols.features import DRAINED, MODEL, NODE_FEATURES
 from protocols.forward import Accepted, Authenticator, ExtendedPacket, Packet, Refused
 from protocols.gossip import Ask, Digest, Have, Listing, Records
 from protocols.link import Instance
@@ -100,7 +101,7 @@ from protocols.types import Duration, Instant, NodeId
 RESERVED_PORTS = ("job", "guard", "blob", "letter", "parcel", "ping", "report")
 """The ports that the node's own machines use. Payloads for any other port go to applications."""
 
-_CHANGE_PRESENCE = (Started, AddressesChanged, SkyRulesChanged, ModelsChanged)
+_CHANGE_PRESENCE = (Started, AddressesChanged, SkyRulesChanged, ModelsChanged, DrainChanged)
 """The events after which a node republishes its presence. `isinstance` is faster with a tuple."""
 
 _Subscribers: TypeAlias = dict[type, tuple[Machine, ...]]
@@ -162,6 +163,8 @@ class Node:
         set_aside: The original keys of the stored rows that were quarantined as unreadable.
     """
 
+    is_drained = False
+    """Whether the node has announced a drain that has not ended yet."""
     _addresses: tuple[str, ...] = ()
     _models: tuple[str, ...] = ()
 
@@ -257,7 +260,7 @@ class Node:
             SkyRulesChanged: (self.neighbours,),
             ModelsChanged: (),  # only changes the presence, which `handle` republishes
             StoreChanged: (self.letters,),
-            Draining: (self.forwarder, self.scheduler),
+            **dict.fromkeys((Draining, DrainChanged), (self.forwarder, self.scheduler)),
             Leaving: (self.membership,),
         }
 
@@ -338,15 +341,24 @@ class Node:
         return worker_orders_first(effects) if self._commits else effects
 
     def _publish_presence(
-        self, event: Started | AddressesChanged | SkyRulesChanged | ModelsChanged, now: Instant
+        self,
+        event: Started | AddressesChanged | SkyRulesChanged | ModelsChanged | DrainChanged,
+        now: Instant,
     ) -> list[Effect]:
         if isinstance(event, SkyRulesChanged):
             self.config = replace(self.config, features=event.features)
         elif isinstance(event, ModelsChanged):
             self._models = tuple(MODEL + name for name in event.names)
+        elif isinstance(event, DrainChanged):
+            if event.drained == self.is_drained:
+                return []
+            self.is_drained = event.drained
         else:
             self._addresses = event.addresses[:ADDRESSES_MAX]
         config = replace(self.config, features=self.config.features + self._models)
+        if self.is_drained:  # Controllers of any release avoid a node that offers no slots.
+            work = replace(config.work, slots=0, kinds=(), craft=None)
+            config = replace(config, work=work, features=(*config.features, DRAINED))
         return self._deliver(Publish(config.presence(self._addresses), PRESENCE_TTL_NS), now)
 
     def next_deadline(self) -> Instant | None:

@@ -39,6 +39,9 @@ SHARD_BATCHES = "bundles"
 STREAMS = "streams"
 """Feature of a node that accepts the byte streams on which tunnels and model serving run."""
 
+DRAINED = "drained"
+"""Feature that a node lists while it is drained, and so accepts no work and relays no packets."""
+
 STREAM_PORT = "stream"
 """The packet port that carries the messages of byte streams between daemons."""
 

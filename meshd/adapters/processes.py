@@ -4,7 +4,10 @@ from __future__ import annotations
 
 import os
 import resource
+import sys
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from typing import NoReturn
 
 _OPEN_MAX = 10_240
 """The open-file limit to request on macOS, as its setrlimit(2) manual page recommends.
@@ -33,6 +36,24 @@ def raise_file_limit() -> int:
                 resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
                 return wanted
     return soft
+
+
+def replace_process(command: Sequence[str], environment: Mapping[str, str]) -> NoReturn:
+    """Flush the output, then replace this process with a command, keeping the process id."""
+    with suppress(OSError):  # the log is on a full disk, or the terminal is gone
+        sys.stdout.flush()
+        sys.stderr.flush()
+    os.execve(command[0], list(command), environment)
+
+
+def is_running(pid: int) -> bool:
+    """Return whether a process exists and has not exited. A zombie has exited."""
+    import psutil  # takes 15 ms, and most commands do not need it
+
+    try:
+        return bool(psutil.Process(pid).status() != psutil.STATUS_ZOMBIE)
+    except psutil.NoSuchProcess:
+        return False
 
 
 def processor_seconds(pid: int) -> float:

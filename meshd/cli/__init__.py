@@ -31,7 +31,7 @@ EPILOG = (
 
 SECTIONS = {
     "Try it": ("demo", "local", "example"),
-    "Run a daemon": ("up", "down", "drain", "config", "unit"),
+    "Run a daemon": ("up", "down", "restart", "drain", "undrain", "config", "unit"),
     "Inspect a daemon": ("dashboard", "top", "status", "id", "events", "doctor"),
     "Join a mesh": ("connect", "disconnect", "bootstrap", "operator", "peers", "nodes"),
     "Run work": ("job", "region"),
@@ -109,7 +109,9 @@ def _function(command: str) -> Any:
 COMMANDS = (
     "up.up",
     "up.down",
-    "up.drain",
+    "maintenance.restart",
+    "maintenance.drain",
+    "maintenance.undrain",
     "unit.unit",
     "dashboard.dashboard",
     "top.top",

@@ -169,13 +169,21 @@ def describe_remembered(home: Path, config: Config, flags: Mapping[str, Any]) ->
     return lines
 
 
-def remember(home: Path, config: Config, flags: Mapping[str, Any]) -> None:
-    """Save the flags of a successful `meshd up` to config.toml, or warn if that fails."""
-    keys = [key for key, value in flags.items() if value is not None and key not in NOT_REMEMBERED]
+def remember(
+    home: Path, config: Config, flags: Mapping[str, Any], *, warn: bool = True
+) -> dict[str, Any]:
+    """Save the flags of a successful `meshd up` to config.toml, and return those not saved.
+
+    If the file cannot be written, no flag is saved, and a warning is printed if `warn` is set.
+    """
+    given = {key: value for key, value in flags.items() if value is not None}
     try:
-        _write(home, _changes(config, keys))
+        _write(home, _changes(config, [key for key in given if key not in NOT_REMEMBERED]))
     except MeshError as error:
-        print_warning(f"the next start needs these flags again: {error.message}")
+        if warn:
+            print_warning(f"the next start needs these flags again: {error.message}")
+        return given
+    return {key: value for key, value in given.items() if key in NOT_REMEMBERED}
 
 
 def _changes(config: Config, keys: list[str]) -> dict[str, Any]:
@@ -250,7 +258,7 @@ def _write(home: Path, changes: Mapping[str, Any]) -> dict[str, Any]:
         raise unwritable_error(path, error) from None
     for key, value in changed.items():
         if value is None:
-            del document[key]
+            document.pop(key, None)  # A detached daemon may have just saved the same change.
         else:
             document[key] = value
     write_atomically(path, tomlkit.dumps(document).encode(), mode)

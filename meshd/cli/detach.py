@@ -81,6 +81,14 @@ class StartLog:
                 print_status(line)
         return bool(lines)
 
+    def last_error(self) -> MeshError | None:
+        """Return the last error among the lines read so far, or None if there is none."""
+        errors = list(filter(_is_error, self.lines))
+        if not errors:
+            return None
+        message, _, code = errors[-1].removeprefix("meshd: ").removesuffix("]").rpartition(" [")
+        return MeshError(code, message)
+
 
 def await_start(client: Client, child: int, log: StartLog) -> dict[str, Any]:
     """Wait until the child process answers API requests, and return its identity.
@@ -140,12 +148,7 @@ def _is_error(line: str) -> bool:
 
 def _report_failure(status: int, log: StartLog) -> int:
     """Print the last error that the daemon logged before it exited, and return the exit code."""
-    errors = list(filter(_is_error, log.lines))
-    if errors:
-        message, _, code = errors[-1].removeprefix("meshd: ").removesuffix("]").rpartition(" [")
-    else:
-        last = f" ({log.lines[-1]})" if log.lines else ""
-        message = f"the daemon exited during startup with code {status}{last}; see {log.path}"
-        code = "not-started"
-    print_error(MeshError(code, message), "--json" in sys.argv)
+    last = f" ({log.lines[-1]})" if log.lines else ""
+    message = f"the daemon exited during startup with code {status}{last}; see {log.path}"
+    print_error(log.last_error() or MeshError("not-started", message), "--json" in sys.argv)
     return status if status > 0 else 1

@@ -10,6 +10,7 @@ import shutil
 import sqlite3
 import stat
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import asdict, dataclass
 from typing import Any, Literal
 
@@ -152,6 +153,7 @@ def _daemon(client: Client) -> Iterator[Finding]:
     yield Finding("daemon", "ok", f"{status['name']} is up, process {status['pid']}")
     yield _trust(status["trust"])
     yield from _links(status)
+    yield from _drains(status)
     problems = status.get("problems", ())  # Release 0.1.0 does not report problems.
     for each in problems:
         mild = each["code"] in MILD_PROBLEMS
@@ -188,6 +190,18 @@ def _trust(trust: dict[str, Any]) -> Finding:
         advice = "ask the operator for a new certificate"
         return Finding("trust", "failed", "this node's certificate is revoked", advice)
     return Finding("trust", "ok", f"certified until {certificate['not_after']}")
+
+
+def _drains(status: dict[str, Any]) -> Iterator[Finding]:
+    others = list(status.get("drained_nodes", ()))  # Releases up to 0.2.0 do not report drains.
+    if status.get("drained"):
+        found = "this node is drained: it takes no work and relays no packets"
+        yield Finding("drain", "warning", found, "meshd undrain ends that")
+        with suppress(ValueError):
+            others.remove(status["name"])
+    if others:
+        found = f"these nodes are drained: {', '.join(others)}"
+        yield Finding("drain", "warning", found, "meshd undrain on each ends that")
 
 
 def _links(status: dict[str, Any]) -> Iterator[Finding]:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import re
 import shutil
 import textwrap
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
-from typing import Annotated, TypeAlias
+from typing import Annotated, Any, TypeAlias
 
 import typer
 
@@ -262,6 +262,13 @@ def write_file(path: Path, chunks: Iterable[bytes]) -> int:
 def format_count(number: int, noun: str) -> str:
     """Format a number with a noun in the singular or plural, as in "1 shard" or "3 shards"."""
     return f"{number} {noun}{'' if number == 1 else 's'}"
+
+
+def format_state(node: Mapping[str, Any]) -> str:
+    """Format the state of a node from `/v1/nodes`, as in "alive", "drained" or "drained, dark"."""
+    if not node.get("drained"):  # Releases up to 0.2.0 do not report drains.
+        return str(node["state"])
+    return "drained" if node["state"] == "alive" else f"drained, {node['state']}"
 
 
 def format_ms(value: float | None) -> str:

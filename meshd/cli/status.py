@@ -16,6 +16,7 @@ from meshd.cli.output import (
     format_count,
     format_duration,
     format_ms,
+    format_state,
     print_fields,
     print_table,
 )
@@ -103,11 +104,16 @@ def _trust(trust: dict[str, Any]) -> str:
 def _members(answer: dict[str, Any]) -> str:
     """Describe how many nodes are known, with a count for each state other than alive."""
     states = [f"{n} {state}" for state, n in answer["membership"].items() if n and state != "alive"]
+    if drained := answer.get("drained_nodes"):  # Releases up to 0.2.0 do not report drains.
+        states.append(f"{len(drained)} drained")
     known = format_count(answer["members"], "node")
     return f"{known} known" + (f" ({', '.join(states)})" if states else "")
 
 
 def _work(answer: dict[str, Any]) -> str:
+    if answer.get("drained"):
+        until = "the daemon is stopping" if answer["stopping"] else "meshd undrain ends this"
+        return f"drained: takes no work and relays no packets; {answer['running']} running; {until}"
     if not answer["slots"]:
         return "runs no shards: it has no slots"
     source = "any node" if answer["accepts_remote_jobs"] else "this node only"
@@ -248,7 +254,8 @@ def nodes(home: Home = None, json: Json = False) -> None:
         [
             (
                 row["name"] + (" (this)" if row["me"] else ""),
-                row["state"] + (f" until {row['dark_until'][11:19]}Z" if row["dark_until"] else ""),
+                format_state(row)
+                + (f" until {row['dark_until'][11:19]}Z" if row["dark_until"] else ""),
                 None if row["site"] in ("", row["name"]) else row["site"],
                 format_ms(row["delay_ms"]) if row["reachable"] else "no route",
                 "unknown" if row["slots"] is None else f"{row['running']}/{row['slots']}",

@@ -10,7 +10,7 @@ from typing import Annotated, Any
 import typer
 
 from meshd.adapters.terminal import full_screen, print_json, print_line
-from meshd.cli.output import Home, Json, format_bytes, format_ms, table_lines
+from meshd.cli.output import Home, Json, format_bytes, format_ms, format_state, table_lines
 from meshd.client.connection import Client
 from protocols.errors import MeshError
 
@@ -35,8 +35,8 @@ def top(
 ) -> None:
     """Show a live view of nodes, links and jobs.
 
-    Failing and busy nodes, missing links and running jobs are listed first. Press q or Ctrl-C to
-    quit.
+    Failing, drained and busy nodes, missing links and running jobs are listed first. Press q or
+    Ctrl-C to quit.
 
     Example: meshd top
     """
@@ -74,7 +74,10 @@ def screen(now: dict[str, Any], before: dict[str, Any], height: int) -> list[str
     members = ", ".join(
         f"{count} {state}" for state, count in status["membership"].items() if count
     )
-    lines = [f"{status['name']}  {status['mission_time'][:19]}Z  nodes: {members}"]
+    if drained := status.get("drained_nodes"):  # Releases up to 0.2.0 do not report drains.
+        members += f" ({len(drained)} drained)"
+    name = status["name"] + (" (drained)" if status.get("drained") else "")
+    lines = [f"{name}  {status['mission_time'][:19]}Z  nodes: {members}"]
     lines += [f"warning: {problem['message']}" for problem in status.get("problems", ())[:2]]
     tables = [_nodes(now["nodes"]), _links(now, before), _jobs(now["jobs"])]
     room = [min(len(table), height) for table in tables]
@@ -87,15 +90,14 @@ def screen(now: dict[str, Any], before: dict[str, Any], height: int) -> list[str
 
 
 def _nodes(nodes: list[dict[str, Any]]) -> list[str]:
-    def urgency(node: dict[str, Any]) -> tuple[bool, int]:
-        return node["state"] not in ("suspect", "gone"), -(node["running"] or 0) - (
-            node["queued"] or 0
-        )
+    def urgency(node: dict[str, Any]) -> tuple[bool, bool, int]:
+        busy = (node["running"] or 0) + (node["queued"] or 0)
+        return node["state"] not in ("suspect", "gone"), not node.get("drained"), -busy
 
     rows = [
         (
             node["name"],
-            node["state"],
+            format_state(node),
             format_ms(node["delay_ms"]),
             f"{node['running']}/{node['slots']}" if node["slots"] else None,
             node["queued"],

@@ -1,4 +1,4 @@
-"""The commands that start and stop a daemon: `meshd up`, `down` and `drain`.
+"""The commands that start and stop a daemon: `meshd up` and `meshd down`.
 
 The daemon's settings (`meshd/config.py`) can be given as flags of `meshd up` or in `config.toml`.
 """
@@ -381,14 +381,22 @@ def _start(
             print_status(line)
         _print_started(facts, json, home)
 
-    def started_in_background(facts: Mapping[str, Any]) -> None:
-        _print_started(facts, False, home)
-
     if detach and (facts := fork_daemon(folder)) is not None:
         started(facts)
         return
-    on_started = started_in_background if detach else started
-    _import_daemon()(folder, config, on_started, print_status, wait_for_clock)
+    run_daemon = _import_daemon()
+    from meshd.daemon.restart import Restarter
+
+    restarter = Restarter(flags)
+
+    def started_here(facts: Mapping[str, Any]) -> None:
+        restarter.unsaved = remember(folder, config, flags, warn=not detach)
+        for line in () if detach else remembered:
+            print_status(line)
+        _print_started(facts, json and not detach, home)
+
+    run_daemon(folder, config, started_here, print_status, wait_for_clock, restarter)
+    restarter.finish()
 
 
 def _renew_store(home: Path) -> None:
@@ -508,19 +516,3 @@ def _is_up(client: Client) -> bool:
     except (OSError, MeshError):
         return False
     return False
-
-
-def drain(home: Home = None, json: Json = False) -> None:
-    """Move this node's work to other nodes and accept no more.
-
-    Shards that finish within ten seconds complete here, and the others are reassigned. Stored
-    packets are passed to neighbours. The daemon keeps running, and accepts work again after a
-    restart.
-
-    Example: meshd drain
-    """
-    rest = Client(home).post("/v1/drain")
-    if json:
-        print_json(rest)
-    else:
-        print_status(f"drained: {rest['shards']} shards and {rest['packets']} packets remain here")

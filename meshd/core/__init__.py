@@ -49,6 +49,7 @@ from meshd.core.events import (
     BlobOpened,
     BlobRejected,
     BootstrapAddressChanged,
+    DrainChanged,
     Draining,
     FrameReceived,
     JobCancelled,
@@ -112,6 +113,7 @@ __all__ = [
     "BootstrapAddressChanged",
     "CloseBlob",
     "CloseLink",
+    "DrainChanged",
     "Draining",
     "Effect",
     "ElementsReceived",
@@ -193,6 +195,7 @@ Event: TypeAlias = (
     | ServiceRequested
     | ServiceEnded
     | Draining
+    | DrainChanged
     | AddressesChanged
     | StoreChanged
     | SkyRulesChanged

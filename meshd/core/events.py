@@ -153,6 +153,17 @@ class Draining:
 
 
 @dataclass(frozen=True, slots=True)
+class DrainChanged:
+    """A request that the node announce a drain to the mesh, or end the drain.
+
+    Controllers move their services and models away from a node that has announced a drain. When the
+    drain ends, the node accepts shards and relays packets again, which undoes `Draining`.
+    """
+
+    drained: bool
+
+
+@dataclass(frozen=True, slots=True)
 class AddressesChanged:
     """A report that the node's dialable addresses have changed, as after a move to
     another network.

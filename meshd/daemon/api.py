@@ -33,6 +33,7 @@ from meshd.daemon.handlers.routes import ForwardingTableCache, RoutesApi
 from meshd.daemon.handlers.scene import SceneApi
 from meshd.daemon.handlers.services import ServicesApi
 from meshd.daemon.handlers.tunnels import TunnelsApi
+from meshd.daemon.restart import Restarter
 from meshd.daemon.shutdown import Shutdown
 from meshd.dashboard.job_files import job_operations
 
@@ -43,9 +44,11 @@ _FOR_THE_OWNER = ("/v1/dashboard", "/v1/endpoint", "/v1/tunnels")
 class DaemonApi:
     """The request handlers of one daemon, created once its libp2p links have started."""
 
-    def __init__(self, context: DaemonContext, links: Libp2pLinks) -> None:
+    def __init__(
+        self, context: DaemonContext, links: Libp2pLinks, restarter: Restarter | None = None
+    ) -> None:
         self.events = EventLog(context)
-        self.nodes = NodesApi(context, links, self.events)
+        self.nodes = NodesApi(context, links, self.events, lambda: self.shutdown.is_stopping)
         self.metrics = MetricsCollector(context, links, self.events)
         self.links = LinksApi(context)
         self.records = RecordsApi(context)
@@ -61,7 +64,7 @@ class DaemonApi:
         self.tunnels = TunnelsApi(context, self.applications)
         self.services = ServicesApi(context, self.models)
         self.blobs = BlobsApi(context)
-        self.shutdown = Shutdown(context)
+        self.shutdown = Shutdown(context, self.applications, restarter)
         self.scene = SceneApi(context, self.routes, self.events)
         self.dashboard = DashboardApi(lambda: self._page_app(Client(context.home)))
 
@@ -433,6 +436,14 @@ OPERATIONS = (
         "/v1/drain",
         "Stop accepting work, then finish or hand back the work in progress",
         Shutdown.drain,
+    ),
+    Operation("POST", "/v1/undrain", "Accept work again after a drain", Shutdown.undrain),
+    Operation(
+        "POST",
+        "/v1/restart",
+        "Drain the daemon and start it again with its saved settings",
+        Shutdown.restart,
+        then=Shutdown.begin,
     ),
     Operation("POST", "/v1/stop", "Shut down the daemon", Shutdown.stop, then=Shutdown.begin),
 )

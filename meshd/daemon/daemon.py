@@ -50,6 +50,7 @@ from meshd.daemon.listeners import Listeners
 from meshd.daemon.machine_watch import watch_addresses, watch_clock
 from meshd.daemon.node_names import NodeNames
 from meshd.daemon.planner import ContactPlanner, PendingUpdates, PlanSource, plan_source_of
+from meshd.daemon.restart import Restarter
 from meshd.daemon.security import (
     bootstrap_of,
     check_api_access,
@@ -177,7 +178,9 @@ class Daemon:
         config: Config,
         shared: DaemonEnvironment,
         plan_source: PlanSource | None = None,
+        restarter: Restarter | None = None,
     ) -> None:
+        self.restarter = restarter
         self.home = home
         self.config = config
         self.shared = shared
@@ -332,7 +335,7 @@ class Daemon:
         """Start all tasks and servers, wait for `stop`, then drain and leave the mesh."""
         async with trio.open_nursery() as nursery:
             await self._start_links(nursery)
-            self.api = api = DaemonApi(self.context, self.links)
+            self.api = api = DaemonApi(self.context, self.links, self.restarter)
             self.driver.on_notification = api.events.on_notification
             ports = NodePorts(
                 clock=self.shared.node_clock(self),

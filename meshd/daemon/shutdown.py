@@ -1,21 +1,25 @@
-"""Graceful shutdown: the daemon drains its work and announces that it is leaving the mesh.
+"""Draining, restarting and graceful shutdown of a daemon.
 
-Other nodes then carry on at once instead of waiting for a timeout.
+A daemon that stops first drains its work and announces that it is leaving the mesh. Other nodes
+then carry on at once instead of waiting for a timeout.
 """
 
 from __future__ import annotations
 
 import trio
 
-from meshd.api.schema import DrainAnswer, StopAnswer
-from meshd.core import Draining, Leaving
+from meshd.api.schema import DrainAnswer, RestartAnswer, StopAnswer, UndrainAnswer
+from meshd.core import DrainChanged, Draining, Leaving
+from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.restart import Restarter
 from meshd.jobs.shard_runner import RunState
-from protocols.types import SECOND
+from protocols.errors import MeshError
+from protocols.types import SECOND, NodeId
 
 DRAIN_S = 10.0
-"""Maximum real time that a drain waits for running shards, result transfers and packets
-in flight.
+"""Maximum real time that a drain waits for running shards, result transfers, packets in flight
+and the handover of model replicas.
 """
 
 GOODBYE_S = 0.3
@@ -26,17 +30,51 @@ It exceeds the 20 to 100 ms for which gossip batches statements.
 
 
 class Shutdown:
-    """The handlers that drain a daemon within a bounded time and make it leave the mesh."""
+    """The handlers that drain a daemon within a bounded time, and that restart or stop it.
 
-    def __init__(self, context: DaemonContext) -> None:
+    Args:
+        restarter: Prepares the next start. It is None if the process runs several daemons.
+
+    Attributes:
+        is_stopping: Whether the daemon has been asked to stop or to restart.
+    """
+
+    def __init__(
+        self, context: DaemonContext, applications: Applications, restarter: Restarter | None
+    ) -> None:
+        self.restarter = restarter
+        self.is_stopping = False
         self._context = context
+        self._applications = applications
         self._clock = context.clock
         self._driver = context.driver
         self._node = context.node
 
     def stop(self) -> StopAnswer:
-        """Acknowledge a request to stop. `begin` starts the shutdown once the response is sent."""
+        """Acknowledge a request to stop. `begin` starts the shutdown once the response is sent.
+
+        A restart that is in progress becomes a shutdown.
+        """
+        self.is_stopping = True
+        if self.restarter is not None:
+            self.restarter.cancel()
         return StopAnswer(stopping=True)
+
+    def restart(self) -> RestartAnswer:
+        """Check that the daemon could start with its saved settings, and acknowledge the request.
+
+        Raises:
+            MeshError: "cannot-restart" if the daemon shares its process or is already stopping.
+                Invalid settings raise the error that `meshd up` would report.
+        """
+        if self.restarter is None:
+            message = "this daemon shares its process with others, as in the demo"
+            raise MeshError("cannot-restart", f"{message}, so it cannot be restarted alone")
+        if self.is_stopping:
+            raise MeshError("cannot-restart", "the daemon is already stopping or restarting")
+        warnings = self.restarter.prepare(self._context)
+        self.is_stopping = True
+        return RestartAnswer(warnings)
 
     async def begin(self) -> None:
         """Start the daemon's graceful shutdown, without waiting for it to finish."""
@@ -46,29 +84,77 @@ class Shutdown:
         """Stop accepting work, wait up to `DRAIN_S` for current work, and hand back the rest.
 
         Returns:
-            The numbers of shards and packets that this node still holds.
+            The numbers of shards, packets and model replicas that this node still holds.
         """
+        node = self._node
         until = self._clock.now() + round(DRAIN_S * SECOND * self._clock.speed)
         with trio.move_on_after(DRAIN_S):  # bounds the wait even if the disk hangs
+            self._driver.post(DrainChanged(drained=True))
             await self._driver.submit(Draining(until))
-            await self._driver.wait_until(lambda: not self._is_busy())
-        with trio.move_on_after(GOODBYE_S):
-            await self._driver.submit(Draining(0))
-        shards = self._node.scheduler.runner.view()
-        packets = self._node.forwarder.view()
-        return DrainAnswer(shards=len(shards), packets=len(packets))
+            await self._driver.wait_until(lambda: not (node.is_drained and self._is_busy()))
+        if node.is_drained:  # Another client may have undrained the node meanwhile.
+            with trio.move_on_after(GOODBYE_S):
+                await self._driver.submit(Draining(0))
+        return DrainAnswer(
+            shards=len(node.scheduler.runner.view()),
+            packets=len(node.forwarder.view()),
+            replicas=len(self._replica_controllers()),
+        )
+
+    async def undrain(self) -> UndrainAnswer:
+        """Accept work and relay packets again after a drain.
+
+        Raises:
+            MeshError: "draining" if the daemon is shutting down.
+        """
+        if self.is_stopping:
+            raise MeshError("draining", "the daemon is stopping; it accepts work after its start")
+        was_drained = self._node.is_drained
+        await self._driver.submit(DrainChanged(drained=False))
+        # Beacons are rate-limited, and a job that is submitted before the next would find no slot.
+        await self._driver.wait_until(self._has_announced_slots, DRAIN_S)
+        return UndrainAnswer(was_drained)
+
+    def _has_announced_slots(self) -> bool:
+        scheduler = self._node.scheduler
+        beacon, _ = scheduler.loads.view(self._clock.now())[self._context.me]
+        return beacon.slots == scheduler.runner.policy.slots
 
     async def leave(self) -> None:
         """Drain, then announce the departure so that other nodes do not take it for a crash."""
+        self.is_stopping = True
         await self.drain()
         self._driver.post(Leaving())
         if self._node.neighbours.view():
             await trio.sleep(GOODBYE_S)
 
     def _is_busy(self) -> bool:
-        """Return whether a drain should keep waiting for a shard, its result or a packet
-        in flight.
-        """
+        """Return whether a drain should keep waiting for a shard, a packet or a model replica."""
         states = (run.state for _, run in self._node.scheduler.runner.view())
-        on_its_way = any(custody.sent_to is not None for custody in self._node.forwarder.view())
-        return on_its_way or any(state in (RunState.RUNNING, RunState.DONE) for state in states)
+        return (
+            any(custody.sent_to is not None for custody in self._node.forwarder.view())
+            or any(state in (RunState.RUNNING, RunState.DONE) for state in states)
+            or self._can_move_replicas()
+        )
+
+    def _replica_controllers(self) -> list[NodeId]:
+        """Return the controller of each model replica that is loaded on this node."""
+        applications = self._applications
+        return applications.serving.host.controllers() if applications.is_serving else []
+
+    def _can_move_replicas(self) -> bool:
+        """Return whether a replica here has a live controller, and another node offers slots."""
+        controllers = self._replica_controllers()
+        if not controllers:
+            return False
+        router = self._node.router
+        me = self._context.me
+        reachable = router.peek_delays_from(me, self._clock.now())
+        alive = {
+            node: member.presence.idle
+            for node, member in router.members.items()
+            if node != me and node in reachable and not self._node.membership.verdict(node)
+        }
+        has_room = any(idle is not None and idle.slots for idle in alive.values())
+        is_staying = not self.is_stopping
+        return has_room and any(n in alive or (n == me and is_staying) for n in controllers)

@@ -9,7 +9,7 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -29,6 +29,7 @@ from meshd.core import Note
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.machine_watch import ClockSetBack
 from meshd.daemon.problems import problems_at_start
+from meshd.daemon.restart import Restarter
 from protocols.errors import MeshError
 
 if TYPE_CHECKING:
@@ -60,9 +61,14 @@ COLLECTIONS = 20
 
 
 def run_daemon(
-    home: Path, config: Config, started: OnStarted, tell: Tell, wait_for_clock: bool = False
+    home: Path,
+    config: Config,
+    started: OnStarted,
+    tell: Tell,
+    wait_for_clock: bool = False,
+    restarter: Restarter | None = None,
 ) -> None:
-    """Run a daemon in this process until SIGINT, SIGTERM or `meshd down`.
+    """Run a daemon in this process until SIGINT, SIGTERM, `meshd down` or `meshd restart`.
 
     The first signal starts a graceful shutdown and a second one kills the process. If the system
     clock is set back by over a minute, the node is restarted from its store.
@@ -71,11 +77,11 @@ def run_daemon(
         started: Called with the daemon's identity once its control socket answers.
         tell: Called with each progress message or warning for the user.
         wait_for_clock: Whether to wait for the system clock to be synchronised before starting.
+        restarter: Arranges a requested restart, which the caller must then carry out.
 
     Raises:
         MeshError: If the daemon cannot start or cannot continue.
     """
-
     tell = partial(_tell_if_possible, tell)
 
     def report(line: str) -> None:
@@ -92,10 +98,15 @@ def run_daemon(
         if wait_for_clock:
             await_synchronised_clock(report)
     logging.getLogger("trio.serve_listeners").addFilter(_NoFilesWarning(tell))
+    _run_until_stopped(partial(_main, home, config, started, tell, restarter), report)
+
+
+def _run_until_stopped(main: Callable[[Note | None], Awaitable[None]], report: Tell) -> None:
+    """Run `main` under trio, and run it again whenever the system clock has been set back."""
     reset: Note | None = None
     while True:
         try:
-            return trio.run(_main, home, config, started, tell, reset)
+            return trio.run(main, reset)
         except BaseExceptionGroup as group:
             error = first_error(group)
             if isinstance(error, ClockSetBack):
@@ -146,7 +157,12 @@ def await_synchronised_clock(report: Tell) -> None:
 
 
 async def _main(
-    home: Path, config: Config, started: OnStarted, tell: Tell, reset: Note | None
+    home: Path,
+    config: Config,
+    started: OnStarted,
+    tell: Tell,
+    restarter: Restarter | None,
+    reset: Note | None,
 ) -> None:
     """Create a daemon and run it until it stops.
 
@@ -155,7 +171,7 @@ async def _main(
     """
     shared = replace(DaemonEnvironment.for_config(config), standalone=True)
     with working("meshd: reading the sky"):
-        daemon = Daemon(home, config, shared)
+        daemon = Daemon(home, config, shared, restarter=restarter)
     for line in daemon.plan_source.warnings(shared.clock.now()) if daemon.plan_source else ():
         tell(f"meshd: warning: {line}")
     if (home / STORE).exists() and not (home / "identity.key").exists():
@@ -211,6 +227,8 @@ async def _stop_on_signal(
             tell(f"{signal.Signals(number).name}: stopping; send the signal again to kill")
             break
     notify_systemd("STOPPING=1")
+    if daemon.restarter is not None:
+        daemon.restarter.cancel()
     daemon.stop()
 
 

@@ -18,6 +18,7 @@ import msgspec
 
 import protocols
 from meshd.core import (
+    DrainChanged,
     Draining,
     Effect,
     Event,
@@ -190,6 +191,9 @@ class Forwarder:
                 return self._route_all(self._custody.waiting(), now)
             case Draining():
                 return self._hand_over(now)
+            case DrainChanged(drained=drained):
+                self._draining = drained
+                return []
             case LinkLost(node=node):
                 self._late.pop(node, None)
                 self._last_bulk.pop(node, None)

@@ -14,6 +14,7 @@ import protocols
 from meshd.core import (
     BlobFailed,
     BlobStored,
+    DrainChanged,
     Draining,
     Effect,
     Event,
@@ -201,6 +202,9 @@ class Scheduler:
         match event:
             case Draining(until=until):
                 return runner.drain(until, now)
+            case DrainChanged(drained=drained):
+                runner.set_draining(drained)
+                return []
             case StatementAccepted() | RosterLoaded():
                 self._learn(event)
                 return []

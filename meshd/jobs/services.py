@@ -41,6 +41,7 @@ from meshd.jobs.states import JobStatus, job_specs
 from meshd.placement.constraints import PlacementConstraints
 from meshd.placement.succession import AHEAD_NS, longest_stay, satellite_site
 from meshd.routing.router import Router
+from protocols.features import DRAINED
 from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec
 from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, JobId, NodeId
 
@@ -115,8 +116,8 @@ class Tenure:
     """The reason why this tenure began.
 
     It is "begun" for a new service, "restarted" after a restart of the managing node, "left" if the
-    previous satellite left the region, "silent" if it became unavailable between two turns, or else
-    the error code of the turn that failed.
+    previous satellite left the region, "draining" if it was drained, "silent" if it became
+    unavailable between two turns, or else the error code of the turn that failed.
     """
 
 
@@ -315,7 +316,9 @@ class Services:
             return effects
         if node != service.row.node:
             effects += self._drop_standby(service)
-            if service.why == "left" and self._should_still_serve(service, now):
+            if service.why == "left" and self._is_drained(service.row.node):
+                service.why = "draining"
+            elif service.why == "left" and self._should_still_serve(service, now):
                 service.why = "silent"
         service.taken = min(len(service.requests), 1 if service.one_by_one else TAKEN_MAX)
         texts = tuple(text for _, text in service.requests)[: service.taken]
@@ -446,6 +449,10 @@ class Services:
             if node is not None and stays.get(node, now) >= _turn_end(service, now):
                 return node
         return longest_stay(stays)
+
+    def _is_drained(self, node: NodeId | None) -> bool:
+        member = None if node is None else self._router.members.get(node)
+        return member is not None and DRAINED in member.presence.features
 
     def _should_still_serve(self, service: Service, now: Instant) -> bool:
         """Return whether the plan keeps the last serving node over the region for another turn."""

@@ -373,6 +373,10 @@ class ShardRunner:
         is_slot_free = look_at is not None and look_at <= now
         return effects + (self._start(now) if ended or is_power_due or is_slot_free else [])
 
+    def set_draining(self, draining: bool) -> None:
+        """Stop or resume accepting shards, without affecting those that the node holds."""
+        self._draining = draining
+
     def drain(self, until: Instant, now: Instant) -> list[Effect]:
         """Stop accepting shards, and hand back those that are not expected to finish by `until`."""
         self._draining = True

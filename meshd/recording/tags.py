@@ -29,6 +29,7 @@ TAGS: dict[type, str] = {
     core.ServiceRequested: "ServiceAsked",
     core.ServiceEnded: "ServiceEnded",
     core.Draining: "Draining",
+    core.DrainChanged: "DrainChanged",
     core.AddressesChanged: "AddressesChanged",
     core.StoreChanged: "StoreChanged",
     core.SkyRulesChanged: "SkyRulesChanged",

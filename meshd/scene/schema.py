@@ -120,6 +120,8 @@ class SceneNode(msgspec.Struct, omit_defaults=True):
     """The side of a simulated network partition that the node is on. Links between different sides
     are down.
     """
+    drained: bool = False
+    """Whether the node is drained, and so accepts no work."""
 
 
 class SceneLink(msgspec.Struct, omit_defaults=True):

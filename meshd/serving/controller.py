@@ -242,6 +242,9 @@ class ModelController:
                 coverage = self._coverage_reader.coverage(place, self._excluded, now)
             self._autoscale(place, assigner, now)
             changes += assigner.advance(coverage, self.is_loaded, now)
+        is_drained = self._coverage_reader.is_drained
+        # A drained node serves until its successor is ready, so this is a planned handover.
+        changes = [c._replace(why="left") if is_drained(c.before) else c for c in changes]
         self.handovers += changes
         self.handover_count += sum(change.why != "begun" for change in changes)
         return self._renew(now) + self._notify_clients(), changes

@@ -15,7 +15,7 @@ from meshd.contacts.link_policy import LinkPolicy
 from meshd.contacts.plan import ContactPlan
 from meshd.placement.succession import longest_stay, satellite_site
 from meshd.routing.router import Router
-from protocols.features import STREAMS
+from protocols.features import DRAINED, STREAMS
 from protocols.jobspec import RegionSpec
 from protocols.types import Duration, Instant, NodeId
 
@@ -111,6 +111,11 @@ class CoverageReader:
         location.
         """
         return PlaceCoverage({node: 0 for node in nodes if self._is_able(node, excluded)}, {})
+
+    def is_drained(self, node: NodeId | None) -> bool:
+        """Return whether a node has announced that it is drained."""
+        member = None if node is None else self._router.members.get(node)
+        return member is not None and DRAINED in member.presence.features
 
     def _is_able(self, node: NodeId, excluded: Container[NodeId]) -> bool:
         """Return whether a node can host a replica: it is alive, offers slots and

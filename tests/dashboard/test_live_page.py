@@ -85,6 +85,9 @@ def test_a_first_mesh_is_joined_and_put_to_work(browser: Browser, tmp_path: Path
         find(page, "a")
         click(page, "Drain")
         why.to_contain_text("Drained: 0 shards")
+        why.to_contain_text("Statedrained")
+        click(page, "Undrain")
+        why.to_contain_text("Statealive")
         page.keyboard.press("Escape")
         for job in meshd("job", "ls", "--json", home=tmp_path / "a").json:
             why.to_contain_text(f"{job['job']}, {job['submitted_at'][:19].replace('T', ' ')} UTC")

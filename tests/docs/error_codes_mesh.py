@@ -37,6 +37,10 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The daemon stopped before it had responded.",
             "Restart it and repeat the command; it resumes its work.",
         ),
+        "cannot-restart": (
+            "The daemon is already stopping, or shares its process with others, as in the demo.",
+            "Wait until it has stopped and run `meshd up`, or restart the demo.",
+        ),
         "home-in-use": (
             "Another daemon is running in this home folder.",
             "Stop it with `meshd down`, or give each daemon its own home.",

@@ -10,6 +10,7 @@ import pytest
 import protocols
 from meshd.contacts import plan_from_contacts
 from meshd.core import (
+    DrainChanged,
     Draining,
     Effect,
     Event,
@@ -468,3 +469,12 @@ def test_a_draining_node_hands_over_its_packets_and_relays_no_more() -> None:
     assert isinstance(refusal, SendFrame)
     assert protocols.LINK.decode(refusal.frame) == Refused(P, 1, "draining")
     assert any(isinstance(e, PayloadArrived) for e in harness.get(B, packet(B, A, (B,))))
+
+
+def test_a_node_relays_again_after_its_drain_has_ended() -> None:
+    harness = ForwarderHarness(A, [(0, 1, T0, END), (0, 3, T0 + 5 * SECOND, END)])
+    harness.link(B)
+    harness.hear(Draining(T0))
+    harness.hear(DrainChanged(drained=False))
+    harness.get(B, packet(B, D, (B,)))
+    assert harness.held == [P]

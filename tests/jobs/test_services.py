@@ -9,7 +9,15 @@ import pytest
 
 from meshd.contacts import ContactPlan, build_plan, policy_with
 from meshd.contacts.coverage import coverage_of
-from meshd.core import BlobStored, Note, ServiceEnded, ServiceRequested, ServiceWanted
+from meshd.core import (
+    BlobStored,
+    DrainChanged,
+    Draining,
+    Note,
+    ServiceEnded,
+    ServiceRequested,
+    ServiceWanted,
+)
 from meshd.jobs.services import REQUESTS_MAX, SERVICES_MAX, Service
 from meshd.jobs.shard_runner import WorkPolicy
 from meshd.sky import find_city, parse_time, sky_from_preset
@@ -143,3 +151,21 @@ def test_too_many_services_and_requests_are_refused(full: str) -> None:
     for number in range(REQUESTS_MAX + 1):
         effects = services.handle(ServiceRequested("count", str(number), ""), now)
     assert effects == [Note("request-refused", {"service": "count", "request": str(REQUESTS_MAX)})]
+
+
+def test_a_service_moves_off_a_drained_node_and_may_return_after_the_drain() -> None:
+    world = service_world(region=None, every_ns=5 * SECOND)
+    world.run_for(3 * SECOND)
+    first = service_view(world).row.node
+    assert first is not None
+    host = world.host(world.name_of(first))
+    world.inject(host, DrainChanged(drained=True))
+    world.inject(host, Draining(0))
+    world.run_for(10 * SECOND)
+    view = service_view(world)
+    assert view.row.node != first and view.tenures[-1].why == "draining" and not view.code
+    loads = world.node("London").scheduler.loads
+    assert not loads.accepts(first, "wasm", first, world.now)
+    world.inject(host, DrainChanged(drained=False))
+    world.run_for(3 * SECOND)
+    assert loads.accepts(first, "wasm", first, world.now)

@@ -38,6 +38,9 @@ class Hosts:
         nodes = (C, B, A) if place.node == SHIP else (A, B, C)
         return PlaceCoverage({node: 0 for node in nodes if node not in excluded}, {})
 
+    def is_drained(self, node: NodeId | None) -> bool:
+        return False
+
     def run(self, seconds: int) -> list[NodeId | None]:
         for _ in range(5 * seconds):
             self.now += SECOND // 5

@@ -41,8 +41,10 @@ from meshd.api.schema.daemon import (
     PowerStatus,
     Problem,
     RecordingStatus,
+    RestartAnswer,
     StopAnswer,
     TrustStatus,
+    UndrainAnswer,
 )
 from meshd.api.schema.letters import (
     LetterState,
@@ -148,6 +150,7 @@ __all__ = [
     "RefusedElements",
     "RegionAnswer",
     "Request",
+    "RestartAnswer",
     "RouteEnds",
     "SatellitePass",
     "SendLetterRequest",
@@ -159,5 +162,6 @@ __all__ = [
     "TraceAnswer",
     "TracedHop",
     "TrustStatus",
+    "UndrainAnswer",
     "WaitRequest",
 ]

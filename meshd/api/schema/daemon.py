@@ -231,6 +231,12 @@ class DaemonStatus(DaemonIdentity):
     """Warnings about outdated orbital elements."""
     problems: list[Problem]
     """Problems that the daemon's owner should fix."""
+    drained: bool
+    """Whether the node is drained, and so accepts no work and relays no packets."""
+    drained_nodes: list[str]
+    """Names of all drained nodes of the mesh, including this one if it is drained."""
+    stopping: bool
+    """Whether the daemon is shutting down or about to restart."""
     power: PowerStatus | None
     """Battery and thermal state; null on mains power."""
 
@@ -242,6 +248,24 @@ class DrainAnswer(msgspec.Struct):
     """Number of shards that the node still holds."""
     packets: int
     """Number of packets that the node has not yet been able to forward."""
+    replicas: int = 0
+    """Number of model replicas that still serve here, because no other node has loaded them."""
+
+
+class UndrainAnswer(msgspec.Struct):
+    """Confirmation that a daemon accepts work again."""
+
+    was_drained: bool
+    """Whether the daemon was drained before this request."""
+
+
+class RestartAnswer(msgspec.Struct):
+    """Confirmation of a request to restart. The restart is over when `stopping` in the daemon's
+    status is false again.
+    """
+
+    warnings: list[str]
+    """Consequences of the restart that the user may not expect, such as nodes being refused."""
 
 
 class FaultRequest(Request, frozen=True):

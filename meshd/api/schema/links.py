@@ -112,6 +112,12 @@ class KnownNode(msgspec.Struct):
     """Time at which the node's next eclipse begins or ends; null if none is predicted."""
     power: PowerReserve | None
     """Advertised power headroom; null if the node reports no power constraint."""
+    drained: bool = False
+    """Whether the node has announced that it is drained, and so accepts no work."""
+    operator: str | None = None
+    """Id of the operator named in the node's certificate; null if it shows none. A daemon in open
+    mode does not verify certificates.
+    """
 
 
 class ConnectRequest(Request, frozen=True):

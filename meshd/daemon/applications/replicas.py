@@ -345,6 +345,10 @@ class ReplicaHost:
         self._nursery = nursery
         self._parts: dict[tuple[int, int], LoadedPart] = {}
 
+    def controllers(self) -> list[NodeId]:
+        """Return the controller of each replica on this node."""
+        return [part.controller for part in self._parts.values()]
+
     def on_load(self, controller: NodeId, load: Load) -> None:
         """Start a replica or renew its lease, and report its state or a refusal to the
         controller.
@@ -355,6 +359,8 @@ class ReplicaHost:
             if part.controller == controller:
                 part.lease.deadline = trio.current_time() + LEASE_S
                 part.report()
+        elif self._context.node.is_drained:
+            self._fail(controller, load, MeshError("draining", "it is drained"))
         elif controller != self._context.me and not config.accepts_remote_jobs:
             self._fail(
                 controller, load, MeshError("remote-not-allowed", "it does not accept remote jobs")

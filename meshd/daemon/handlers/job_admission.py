@@ -114,7 +114,7 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
         if closed:
             hint += f"; {', '.join(closed[:_MISSING_MAX])} would need --accept-jobs yes"
         elif not any(beacon.slots for beacon in beacons.values()):
-            hint += "; each is drained, or needs --slots above 0"
+            hint += "; each is drained (meshd undrain ends that), or needs --slots above 0"
         raise MeshError("no-candidates", message + hint)
     nodes = list(beacons)
     refused = PlacementConstraints(context.node.router).permanent_reasons(spec, nodes)

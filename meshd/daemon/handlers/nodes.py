@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections import Counter
+from collections.abc import Callable
 from statistics import median
 
 from msgspec.structs import asdict
@@ -33,15 +34,24 @@ from meshd.jobs.shard_runner import RunState
 from meshd.jobs.states import JobStatus
 from meshd.sky.staleness import describe_stale_elements
 from meshd.sky.timescale import format_time
-from protocols.features import accelerators_in
-from protocols.record import Beacon
+from protocols.certificate import decode_certificate
+from protocols.errors import ProtocolError
+from protocols.features import DRAINED, accelerators_in
+from protocols.record import Beacon, Presence
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
 
 class NodesApi:
     """The read-only handlers behind `meshd id`, `meshd status`, `meshd peers` and `meshd nodes`."""
 
-    def __init__(self, context: DaemonContext, links: Libp2pLinks, events: EventLog) -> None:
+    def __init__(
+        self,
+        context: DaemonContext,
+        links: Libp2pLinks,
+        events: EventLog,
+        is_stopping: Callable[[], bool],
+    ) -> None:
+        self._is_stopping = is_stopping
         self._context = context
         self._node = context.node
         self._names = context.names
@@ -73,8 +83,6 @@ class NodesApi:
         now = context.clock.now()
         runs = [run.state for _, run in node.scheduler.runner.view()]
         jobs = [view.row.status for view in node.scheduler.coordinator.view()]
-        members = node.router.members
-        counts = Counter(self._state_of(member, now)[0] for member in members)
         neighbours = [neighbour for neighbour in node.neighbours.view() if neighbour.ready]
         ahead_ns = [neighbour.ahead_ns for neighbour in neighbours]
         return DaemonStatus(
@@ -86,14 +94,8 @@ class NodesApi:
             peers=len(neighbours),
             links_missing=list(map(self._names.name_of, node.router.missing_neighbours)),
             refused_by=self._refusals(),
-            members=len(members),
-            membership=MemberCounts(
-                alive=counts["alive"],
-                dark=counts["dark"],
-                suspect=counts["suspect"],
-                gone=counts["gone"],
-                left=counts["left"],
-            ),
+            members=len(node.router.members),
+            membership=self._member_counts(now),
             plan=self._plan(),
             trust=trust_status(node.trust),
             emulate_light=config.emulate_light,
@@ -111,7 +113,20 @@ class NodesApi:
             recording=self._recording(),
             warnings=self._warnings(now),
             problems=list(problems_of(context, self._events)),
+            drained=node.is_drained,
+            drained_nodes=sorted(map(self._names.name_of, drained_nodes(self._context))),
+            stopping=self._is_stopping(),
             power=own_supply(node, now),
+        )
+
+    def _member_counts(self, now: Instant) -> MemberCounts:
+        counts = Counter(self._state_of(member, now)[0] for member in self._node.router.members)
+        return MemberCounts(
+            alive=counts["alive"],
+            dark=counts["dark"],
+            suspect=counts["suspect"],
+            gone=counts["gone"],
+            left=counts["left"],
         )
 
     def _refusals(self) -> list[LinkRefusalInfo]:
@@ -204,6 +219,7 @@ class NodesApi:
         now = self._context.clock.now()
         beacons = node.scheduler.loads.view(now)
         delays = node.router.peek_delays_from(context.me, now)
+        drained = drained_nodes(context)
         rows = []
         for member, known in node.router.members.items():
             presence = known.presence
@@ -228,6 +244,8 @@ class NodesApi:
                     sunlit=sunlit,
                     light_changes_at=light_changes_at,
                     power=reserve_of(beacons.get(member), now),
+                    drained=member in drained,
+                    operator=_operator_of(presence),
                 )
             )
         return sorted(rows, key=lambda row: (row.name, row.node))
@@ -251,6 +269,27 @@ class NodesApi:
             return None
         coming = [c.begin for c in router.plan.contacts_of(site) if now < c.finish]
         return min(coming) if coming and min(coming) > now else None
+
+
+def drained_nodes(context: DaemonContext) -> set[NodeId]:
+    """Return the nodes that have announced a drain, except those that have since left or died."""
+    node = context.node
+    return {
+        member
+        for member, known in node.router.members.items()
+        if DRAINED in known.presence.features
+        and node.membership.verdict(member) not in ("left", "gone")
+    }
+
+
+def _operator_of(presence: Presence) -> str | None:
+    """Return the operator named in a node's certificate, or None if it has no readable one."""
+    if presence.certificate is None:
+        return None
+    try:
+        return decode_certificate(presence.certificate).operator
+    except ProtocolError:
+        return None
 
 
 def _load(known: tuple[Beacon, Instant] | None, now: Instant) -> JsonObject:

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from meshd.api.schema import FaultRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
+from meshd.daemon.handlers.nodes import drained_nodes
 from meshd.daemon.handlers.power import own_supply
 from meshd.daemon.handlers.routes import RoutesApi
 from meshd.daemon.work_log import WorkLog
@@ -120,10 +121,12 @@ class SceneApi:
     def _nodes(self, keys: dict[NodeId, str], now: Instant) -> Iterator[SceneNode]:
         membership = self._node.membership
         beacons = self._node.scheduler.loads.view(now)
+        drained = drained_nodes(self._context)
         for node, key in keys.items():
             row = SceneNode(
                 key, membership.verdict(node) or "alive", self._router.name_of(node), node
             )
+            row.drained = node in drained
             if row.state != "alive":
                 row.accusers = sorted(keys.get(n, n) for n in membership.suspecting(node, now))
             if node == self._context.me:

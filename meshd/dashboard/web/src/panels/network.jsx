@@ -220,10 +220,13 @@ function whereabouts(snapshot, key) {
 export const slotsOf = (node) =>
   `${node.used === undefined ? count(node.slots, "slot") : `${node.used} of ${node.slots} used`}, ${node.allocated ?? 0} allocated`;
 
+// The node's state in words, or "" if it is alive and not drained.
+export const stateOf = (node) => [node.drained && "drained", node.state].filter(Boolean).join(", ");
+
 function factsOf(node) {
   const isGossip = node.reserve !== undefined; // which says little of a node that has enough
   return [
-    ["State", node.state ?? "alive"],
+    ["State", stateOf(node) || "alive"],
     ["Suspected by", node.state !== "left" && node.accusers?.join(", ")],
     ["Name", node.name !== node.key && node.name],
     ["Slots", node.slots >= 0 && slotsOf(node)],
@@ -259,6 +262,11 @@ function nearestUnlinked(snapshot, key, peers) {
       nearest = [...nearest, { peer, km }].sort((a, b) => a.km - b.km).slice(0, 4);
   }
   return nearest;
+}
+
+async function undrain() {
+  await act("/v1/undrain");
+  return "This node accepts work again.";
 }
 
 async function drain() {
@@ -304,10 +312,10 @@ export function NodePanel({ snapshot }) {
       )}
       {key === me && session.mayAct && (
         <Action
-          task={drain}
-          question={`${me} will take no more work or packets until it is restarted.`}
+          task={node?.drained ? undrain : drain}
+          question={!node?.drained && `${me} will take no work or packets until it is undrained.`}
         >
-          Drain
+          {node?.drained ? "Undrain" : "Drain"}
         </Action>
       )}
       <Fault keys={view.ids} snapshot={snapshot} />
@@ -315,7 +323,7 @@ export function NodePanel({ snapshot }) {
         title={!isLive() ? "As sampled" : key === me ? "This daemon" : "From gossip"}
         items={node ? factsOf(node) : []}
         row={([title, value]) => (
-          <Row title={title} value={value} bad={title === "State" && node.state} />
+          <Row title={title} value={value} bad={title === "State" && stateOf(node)} />
         )}
       />
       <List

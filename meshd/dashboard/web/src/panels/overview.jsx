@@ -4,7 +4,7 @@ import { clock } from "../format.js";
 import { isLive, jobs, mesh } from "../mesh.js";
 import { goTo } from "../view.js";
 import { idAndTime, progressOf, showJob, Submit } from "./jobs.jsx";
-import { slotsOf } from "./network.jsx";
+import { slotsOf, stateOf } from "./network.jsx";
 import { Go, List, Row, useTask } from "./parts.jsx";
 import { Services } from "./services.jsx";
 
@@ -41,7 +41,7 @@ function Connect() {
 export function Overview({ snapshot }) {
   const { me, routes, has_orbits, faults } = mesh.scene;
   const nodes = [...snapshot.nodes.values()].sort(
-    (a, b) => !a.state - !b.state || (b.allocated ?? 0) - (a.allocated ?? 0),
+    (a, b) => !stateOf(a) - !stateOf(b) || (b.allocated ?? 0) - (a.allocated ?? 0),
   );
   const guests = [...mesh.work.jobs].filter(([, job]) => job.origin === "guest").reverse();
   const named = (ids) => (
@@ -125,8 +125,8 @@ export function Overview({ snapshot }) {
         row={(node) => (
           <Row
             title={<Go kind="node" ids={[node.key]} />}
-            bad={node.state}
-            value={node.state ?? (node.slots ? slotsOf(node) : "")}
+            bad={stateOf(node)}
+            value={stateOf(node) || (node.slots ? slotsOf(node) : "")}
           />
         )}
       />

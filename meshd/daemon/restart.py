@@ -1,0 +1,106 @@
+"""Restarts a daemon by replacing its process image with a new `meshd up` (exec).
+
+The process keeps its id, its environment and its output, so a restart works in the same way under
+systemd, in a container, in a terminal and in the background. The new image loads the installed
+release and reads config.toml again.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from typing import Any
+
+from meshd.adapters.clock import format_epoch
+from meshd.adapters.processes import replace_process
+from meshd.config import PREFIX, RIVALS, Config, load_config, up_command
+from meshd.daemon.context import DaemonContext
+from meshd.daemon.problems import SHOWN_MAX
+from meshd.daemon.security import check_policy, read_trust_policy
+from meshd.trust.certificates import verify_certificate
+from meshd.trust.policy import TrustPolicy
+from protocols.errors import MeshError, ProtocolError
+from protocols.types import NodeId
+
+
+class Restarter:
+    """Decides the command line of a daemon's next start, and executes it.
+
+    Args:
+        flags: The flags of the current start, by setting. None means that a flag was not given.
+
+    Attributes:
+        unsaved: The flags that config.toml does not hold, which the next start must repeat.
+    """
+
+    def __init__(self, flags: Mapping[str, Any]) -> None:
+        self.unsaved = {key: value for key, value in flags.items() if value is not None}
+        keys = {*self.unsaved, *(rival for key, rival in RIVALS.items() if flags.get(key))}
+        overridden = {PREFIX + key.upper() for key in keys}
+        # A variable that a flag has overridden would otherwise override the saved flag.
+        self._environment = {k: v for k, v in os.environ.items() if k not in overridden}
+        self._command: list[str] | None = None
+
+    def prepare(self, context: DaemonContext) -> list[str]:
+        """Validate the next start's settings, arrange that start, and return warnings about it.
+
+        Raises:
+            MeshError: If the settings or the trust files would keep the daemon from starting.
+        """
+        flags = {key: value for key, value in self.unsaved.items() if key != "record"}
+        try:
+            config = load_config(context.home, flags, self._environment)
+            policy = read_trust_policy(config, context.home)
+            if (config.site, config.epoch) == (context.config.site, context.config.epoch):
+                now = context.clock.now()
+                check_policy(policy, context.me, context.site, context.verifier, now)
+        except MeshError as error:
+            error.message = f"the daemon keeps running, because it could not start: {error.message}"
+            raise
+        if _keeps_its_clock(context, config):
+            flags["epoch"] = format_epoch(context.clock.epoch, context.clock.anchor_real)
+        self._command = up_command(context.home, flags)
+        warnings = _trust_warnings(context, policy)
+        if "record" in self.unsaved:
+            warnings.append(f"the recording {self.unsaved['record']} ends with this restart")
+        return warnings
+
+    def cancel(self) -> None:
+        """Let the process exit when the daemon has stopped, even if a restart was arranged."""
+        self._command = None
+
+    def finish(self) -> None:
+        """Replace this process if a restart was arranged. The daemon must have stopped."""
+        if self._command is not None:
+            replace_process(self._command, self._environment)
+
+
+def _keeps_its_clock(context: DaemonContext, config: Config) -> bool:
+    """Return whether the daemon has a mission clock of its own that should continue."""
+    before = context.config
+    is_unchanged = (config.epoch, config.speed) == (before.epoch, before.speed)
+    return is_unchanged and not context.clock.follows_utc
+
+
+def _trust_warnings(context: DaemonContext, policy: TrustPolicy) -> list[str]:
+    """Return a warning if the next start's trust policy opens the mesh or refuses live members."""
+    node = context.node
+    if policy.open:
+        message = "no operator is trusted after this restart, so any node can join"
+        return [] if node.trust.policy.open else [message]
+
+    def is_refused(member: NodeId) -> bool:
+        certificate = node.router.members[member].presence.certificate
+        try:
+            verify_certificate(certificate, member, policy, context.verifier)
+        except ProtocolError:
+            return True
+        return False
+
+    others = (n for n in node.router.members if n != context.me and not node.membership.verdict(n))
+    names = sorted(map(context.names.name_of, filter(is_refused, others)))
+    if not names:
+        return []
+    more = f" and {len(names) - SHOWN_MAX} more" if len(names) > SHOWN_MAX else ""
+    shown = ", ".join(names[:SHOWN_MAX]) + more
+    return [f"these nodes show no trusted certificate and will be refused: {shown}"]

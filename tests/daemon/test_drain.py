@@ -1,0 +1,90 @@
+"""Tests of `drain` and `undrain`: the whole mesh sees a drain, and work moves off the node."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import numpy as np
+import pytest
+import trio
+
+from meshd.api.schema import DrainAnswer
+from meshd.api.serving_schema import ServeRequest
+from meshd.client import AsyncMesh
+from meshd.client.connection import Client
+from meshd.client.upload import upload
+from meshd.config import Config
+from meshd.daemon import Daemon
+from meshd.examples import DIGITS
+from meshd.models.package import package_onnx
+from meshd.scene.schema import SceneRequest
+from protocols.errors import MeshError
+from tests.daemon.conftest import DaemonGroup, until
+
+pytestmark = pytest.mark.long
+
+
+async def star(group: DaemonGroup) -> tuple[Daemon, Daemon, Daemon]:
+    """Start a station without slots, linked to the nodes a and b."""
+    station = await group.up("station", Config(name="station", slots=0))
+    a = await group.up("a")
+    b = await group.up("b")
+    group.join(station, a)
+    group.join(station, b)
+    await until(lambda: all(len(each.node.router.members) == 3 for each in (station, a, b)))
+    return station, a, b
+
+
+def drained_at(daemon: Daemon) -> list[str]:
+    """Return the drained nodes, after checking that status, nodes and dashboard agree on them."""
+    names = daemon.api.nodes.status().drained_nodes
+    assert [row.name for row in daemon.api.nodes.nodes() if row.drained] == names
+    (state,) = daemon.api.scene.scene(SceneRequest()).states
+    assert [row.key for row in state.nodes if row.drained] == names
+    return names
+
+
+async def test_every_node_sees_a_drain_begin_and_end(group: DaemonGroup) -> None:
+    station, a, b = await star(group)
+    await a.api.shutdown.drain()
+    await until(lambda: drained_at(a) == drained_at(station) == drained_at(b) == ["a"])
+    assert [each.api.nodes.status().drained for each in (a, b)] == [True, False]
+    assert (await a.api.shutdown.undrain()).was_drained
+    assert not (await a.api.shutdown.undrain()).was_drained
+    await until(lambda: not drained_at(b) and b.api.nodes.nodes()[0].slots == 1)
+    with pytest.raises(MeshError, match="shares its process"):
+        a.api.shutdown.restart()
+    a.stop()
+    await until(lambda: b.api.nodes.nodes()[0].state == "left")
+    assert drained_at(b) == []
+
+
+async def test_a_served_model_moves_off_a_drained_node_without_losing_a_frame(
+    group: DaemonGroup,
+) -> None:
+    station, a, b = await star(group)
+    package = package_onnx(DIGITS / "digits.onnx")
+    await trio.to_thread.run_sync(upload, Client(station.home), package.blobs)
+    await station.api.models.serve(ServeRequest("digits", **package.fields, on=["a", "b"]))
+    image = np.load(DIGITS / "images.npy")[0]
+    served_by: list[str] = []
+
+    async def drain_a() -> None:
+        await until(lambda: bool(served_by), 60)
+        await a.api.shutdown.drain()
+        await until(lambda: not a.api.applications.serving.host.controllers(), 60)
+
+    def frames() -> Iterator[np.ndarray]:
+        while "b" not in served_by:
+            yield image
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(drain_a)
+        async for answer in AsyncMesh(station.home).infer("digits", frames(), window=1):
+            assert answer.error is None
+            served_by.append(answer.node)
+    assert served_by[0] == "a"
+    last = station.api.models.served_model("digits").hand_overs[-1]
+    assert (last.before, last.after, last.why) == ("a", "b", "left")
+    # The last node that can serve the model keeps it, and the drain says so.
+    assert await b.api.shutdown.drain() == DrainAnswer(shards=0, packets=0, replicas=1)
