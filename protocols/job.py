@@ -39,6 +39,9 @@ from protocols.jobspec import Command, Files, JobPriority, Kind, Limits, RunOpti
 from protocols.receipt import SignedReceipt
 from protocols.sketch import Sketch
 
+OutFiles: TypeAlias = Annotated[tuple[Cid_, ...], Meta(max_length=1)]
+"""The CID of the tar archive of a program's other files in `out/`, or () if it left none."""
+
 
 class Probe(msgspec.Struct, frozen=True, array_like=True, tag="probe"):
     """A coordinator's query of when a node could start some work, which is answered with `Bid`.
@@ -225,7 +228,7 @@ class Adopt(msgspec.Struct, frozen=True, array_like=True, tag="adopt"):
     guardians: Members
 
 
-class Finished(msgspec.Struct, frozen=True, array_like=True, tag="finished"):
+class Finished(LastFieldOptional, frozen=True, tag="finished"):
     """A holder's report to the coordinator that a shard has succeeded or failed."""
 
     job: Job_
@@ -243,6 +246,8 @@ class Finished(msgspec.Struct, frozen=True, array_like=True, tag="finished"):
     """The holder's signed record of what the run cost. A result without one is rejected."""
     sketch: Sketch | None = None
     """A sketch of the output for approximate comparison, or None unless the offer asked for one."""
+    out_files: OutFiles | None = None
+    """The program's other files, or None for a model or a holder that discards them (0.2.0)."""
 
 
 class LogOutput(LastFieldOptional, frozen=True, tag="said"):
@@ -293,6 +298,8 @@ class Release(msgspec.Struct, frozen=True, array_like=True, tag="release"):
 class ResultReady(LastFieldOptional, frozen=True, tag="ready"):
     """The coordinator's request that the job's sink fetch a shard's output from its holder."""
 
+    optional_items = 2
+
     job: Job_
     shard: ShardIndex
     epoch: Epoch
@@ -314,6 +321,8 @@ class ResultReady(LastFieldOptional, frozen=True, tag="ready"):
     """
     kind: Kind | None = None
     """The kind of work that produced the output, or None if the sender runs release 0.1.0."""
+    out_files: OutFiles | None = None
+    """The program's other files, which the sink fetches too, or None if they are unknown."""
 
 
 class ResultStored(msgspec.Struct, frozen=True, array_like=True, tag="stored"):

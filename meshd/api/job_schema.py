@@ -186,6 +186,10 @@ class JobOutput(msgspec.Struct):
     """The output in base64. Present only if it was requested with `data=yes` and is at
     most 2 KiB.
     """
+    files_cid: str | None = None
+    """Content id of a tar archive of the program's other files in `out/`; empty if it left none.
+    It is null for a model, or if a node of release 0.2.0 or earlier may have discarded them.
+    """
 
 
 class JobLogLine(msgspec.Struct):

@@ -148,8 +148,9 @@ class Blobs:
                 return self._server.push(cid, node, now) if here else []
             case BlobKept(cid=cid, kept=kept):
                 return self.pins.keep(cid, now) if kept else self.pins.stop_keeping(cid)
-            case ShardFinished(output=output):
-                return [] if output is None else self._on_output(output, now)
+            case ShardFinished(output=output, out_files=out_files):
+                made = filter(None, (output, *(out_files or ())))
+                return [effect for cid in made for effect in self._on_output(cid, now)]
             case ShardCheckpointed(state=state):
                 return self._on_output(state, now)
             case Started():

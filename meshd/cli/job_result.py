@@ -19,6 +19,7 @@ from meshd.adapters.terminal import print_bytes, print_json, print_status, print
 from meshd.cli.job import JobName
 from meshd.cli.output import Home, Json, check_room, format_count, write_file
 from meshd.client.connection import Client
+from meshd.client.out_files import save_out_files, unreported_error
 from protocols.errors import InputError, MeshError
 
 Output = Annotated[
@@ -28,6 +29,15 @@ Output = Annotated[
         "--output",
         help="File to write the combined results to, or FOLDER/ (with the slash) for one "
         "file per shard. Default: stdout.",
+    ),
+]
+Outputs = Annotated[
+    Path | None,
+    typer.Option(
+        "--outputs",
+        metavar="DIR",
+        help="Folder for the other files that the programs wrote to out/. Each shard gets a "
+        "subfolder, such as DIR/shard-0000.",
     ),
 ]
 Partial = Annotated[
@@ -46,12 +56,13 @@ def result(
     partial: Partial = False,
     home: Home = None,
     json: Json = False,
+    outputs: Outputs = None,
 ) -> None:
     """Download the results of a job.
 
     Run this on the job's sink, the node that stores its results. The output arrays of a model are
     concatenated and written as .csv, .json or .npz, depending on the file's extension. The output
-    of programs is written unchanged.
+    of programs is written unchanged. Their other files in out/ are downloaded with --outputs.
 
     Example: meshd job result 3f2a -o labels.csv
     """
@@ -61,6 +72,10 @@ def result(
     missing = [row["shard"] for row in answer if not row["cid"]]
     if missing:
         print_warning(f"{len(missing)} of {len(answer)} shards are missing: {_ranges(missing)}")
+    if outputs is not None and rows:
+        _write_out_files(client, answer, outputs.expanduser())
+    elif not json:
+        mention_out_files(job, answer)
     if json and output is None:
         print_json(_without_data(answer))
     elif not rows:
@@ -76,6 +91,22 @@ def result(
             )
         else:
             print_status(f"{format_count(len(rows), 'shard')} in {output}")
+
+
+def mention_out_files(job: str, rows: list[dict[str, Any]]) -> None:
+    """Say on stderr how to download the other files in `out/`, if any of these outputs has some."""
+    if count := sum(bool(row.get("files_cid")) for row in rows):
+        shards = format_count(count, "shard")
+        print_status(f"{shards} left files in out/: meshd job result {job} --outputs DIR")
+
+
+def _write_out_files(client: Client, rows: list[dict[str, Any]], folder: Path) -> None:
+    """Download the files that have arrived, and then fail if an earlier release has lost any."""
+    with working(f"writing {folder}"):
+        paths = save_out_files(client, rows, folder)
+    print_status(f"{format_count(len(paths), 'file')} from out/ in {folder}")
+    if error := unreported_error(rows):
+        raise error
 
 
 def _ranges(numbers: list[int]) -> str:

@@ -12,6 +12,7 @@ import typer
 from meshd.adapters.terminal import print_bytes, print_status, print_warning
 from meshd.cli.completion import complete_node
 from meshd.cli.job import build_job, job_failure, send_job, wait_for_job
+from meshd.cli.job_result import mention_out_files
 from meshd.cli.output import Home, Json
 from meshd.client.connection import Client, job_path
 from meshd.jobfiles.parser import JobDocument
@@ -147,7 +148,9 @@ def _follow(client: Client, job: str, *, live: bool) -> None:
     state: dict[str, Any] = client.get(job_path(job))
     if state["status"] != "completed":
         raise MeshError("job-failed", job_failure(state))
-    for row in client.outputs(job):
+    rows = client.outputs(job)
+    mention_out_files(job, rows)
+    for row in rows:
         output = client.output(row)
         if not output.startswith(shown):
             print_warning("the final result differs from the output so far; printing it in full")

@@ -115,6 +115,19 @@ class AsyncMesh:
         """
         return await self._run(partial(self._mesh.run, job, **options))
 
+    async def outputs(self, id: str, folder: Path | str, *, partial: bool = False) -> list[Path]:
+        """Download the other files that a job's programs wrote to `out/`, and return their paths.
+
+        Args:
+            id: The job's id, or a prefix of it.
+            folder: The destination, in which each shard gets a subfolder such as `shard-0000`.
+            partial: Whether to accept a job that has not delivered all of its results.
+
+        Raises:
+            MeshError: "out-files-lost", or another error of `Mesh.outputs`.
+        """
+        return await self._run(lambda: self._mesh.outputs(id, folder, partial=partial))
+
     async def partial_result(self, id: str) -> dict[int, bytes | None]:
         """Return a job's outputs so far by shard index, with None for each missing one.
 

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 from urllib.parse import urlencode
 
 from meshd.client.connection import Client, job_path
+from meshd.client.out_files import save_out_files, unreported_error
 from meshd.client.upload import send_files, submit_job
 from meshd.escaping import for_terminal
 from meshd.jobfiles.build import BuiltJob, build
@@ -233,6 +234,29 @@ class Mesh:
                 failed or was cancelled.
         """
         return [self._client.output(row) for row in self._client.outputs(id)]
+
+    def outputs(self, id: str, folder: Path | str, *, partial: bool = False) -> list[Path]:
+        """Download the files that a job's programs wrote to `out/`, except `result` and `state`.
+
+        Args:
+            id: The job's id.
+            folder: The destination, in which each shard gets a subfolder such as `shard-0000`.
+                Files of the same names are replaced.
+            partial: Whether to accept a job that has not delivered all of its results.
+
+        Returns:
+            The paths of the files, in shard order.
+
+        Raises:
+            MeshError: "out-files-lost", after the other files have been written, if a node of
+                release 0.2.0 or earlier handled a shard; "unwritable-file"; or an error of
+                `result`.
+        """
+        rows = self._client.outputs(id, partial=partial)
+        paths = save_out_files(self._client, rows, Path(folder))
+        if error := unreported_error(rows):
+            raise error
+        return paths
 
     def partial_result(self, id: str) -> dict[int, bytes | None]:
         """Return the outputs that a running, failed or cancelled job has delivered so far.

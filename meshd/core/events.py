@@ -309,6 +309,8 @@ class ShardFinished:
     """The bytes of the output if it is small, otherwise None."""
     accelerator: str | UnsetType = UNSET
     """The device that the model ran on, or UNSET if the job did not ask for an accelerator."""
+    out_files: tuple[Cid, ...] | UnsetType = UNSET
+    """The blob that archives a program's other files in `out/`, or () if it left none."""
 
 
 @dataclass(frozen=True, slots=True)

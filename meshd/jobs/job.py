@@ -58,8 +58,8 @@ class ActiveJob:
     log: JobLog
     gangs: dict[int, tuple[int, ...]] = field(default_factory=dict)
     """A map from each pipeline shard to all shards of its pipeline, which are placed together."""
-    outputs: dict[int, Cid] = field(default_factory=dict)
-    """The accepted output of each finished shard; with verification, the one that won the vote."""
+    outputs: dict[int, tuple[Cid, tuple[Cid, ...] | None]] = field(default_factory=dict)
+    """The accepted output and other files of each finished shard, which have won any vote."""
     place_at: Instant | None = None
     """Time of the next attempt to place waiting shards, or None if none is scheduled."""
     claims_until: Instant = 0
@@ -163,9 +163,12 @@ class ActiveJob:
 
     def producer_of(self, shard: int) -> int | None:
         """Return the number of the row whose holder has a shard's accepted output, or None."""
-        output = self.outputs.get(shard)
-        finished = (i for i in self.copies[shard] if self.shards[i].phase is Phase.FINISHED)
-        return next((i for i in finished if self.shards[i].output == output), None)
+        accepted = self.outputs.get(shard)
+        for number in self.copies[shard]:
+            row = self.shards[number]
+            if row.phase is Phase.FINISHED and (row.output, row.out_files) == accepted:
+                return number
+        return None
 
     def result_of(self, shard: int) -> ShardRow | None:
         """Return the row whose holder has a shard's accepted output, or None if there is none."""
@@ -182,7 +185,7 @@ class ActiveJob:
         self.outputs.pop(shard, None)
         if len(self.copies[shard]) == 1:
             if (row := self.shards[shard]).phase is Phase.FINISHED and row.output:
-                self.outputs[shard] = row.output
+                self.outputs[shard] = (row.output, row.out_files)
             return
         rows = [self.shards[number] for number in self.copies[shard]]
         made = [row for row in rows if row.phase is Phase.FINISHED and row.output]
@@ -190,7 +193,7 @@ class ActiveJob:
         tolerance = self.row.spec.tolerance
         output = verification.majority_output(made, agree, tolerance)
         if output is not None:
-            self.outputs[shard] = output
+            self.outputs[shard] = (output, verification.majority_files(made, output, agree))
 
     def voting_rule(self, shard: int) -> verification.VotingRule:
         """Return the rule that says how many nodes must agree on this shard's output."""

@@ -354,6 +354,12 @@ class Leases:
             return []
         if finished.code != "ok" or finished.output is None:
             return self._on_failed(job, finished, now)
+        is_final = not job.consumers[job.shard_of(number)]
+        if finished.out_files and not is_final and row.holder is not None:
+            text = (
+                "[its other files in out/ are discarded, because a later stage takes its output]\n"
+            )
+            job.log.add(now, number, row.holder, text)
         row = row.to(
             Phase.FINISHED,
             code="",
@@ -362,6 +368,7 @@ class Leases:
             wall_ns=finished.wall_ns,
             receipt=finished.receipt,
             sketch=finished.sketch,
+            out_files=finished.out_files if is_final and self._revision >= 3 else None,
         )
         job.put(number, row)
         job.watches[number].awaiting_input = False
@@ -508,6 +515,7 @@ class Leases:
             holder=row.holder,
             home=None if job.row.home == self._me else job.row.home,
             kind=job.row.spec.work(job.spec_of(number)).kind if self._revision >= 2 else None,
+            out_files=row.out_files,
         )
         sent = self._messenger.send(job.sink, ready, now)
         job.on_sent(sent.packet, number)

@@ -27,6 +27,7 @@ from meshd.jobs.states import (
 )
 from meshd.replication.raft import HEAD_KEY
 from meshd.replication.state import END_KEY
+from protocols.appended import shortened
 from protocols.bounds import ROW_BYTES_MAX, Nanoseconds, Node_
 from protocols.errors import UNREADABLE
 from protocols.guard import Term
@@ -77,7 +78,9 @@ def job_to_rows(job: ActiveJob) -> dict[str, bytes]:
 def result_rows(job: ActiveJob, shards: Mapping[int, ShardRow]) -> dict[str, bytes]:
     """Encode delivered shards as replicated rows, keyed by the job's current sink."""
     sink = len(job.row.sinks)
-    return {_result_key(sink, i): msgspec.msgpack.encode(row) for i, row in shards.items()}
+    return {
+        _result_key(sink, i): msgspec.msgpack.encode(shortened(row)) for i, row in shards.items()
+    }
 
 
 def sink_row(job: ActiveJob, sink: NodeId) -> dict[str, bytes]:

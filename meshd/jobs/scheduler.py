@@ -128,7 +128,7 @@ class Scheduler:
             revision,
             lambda node: revision >= 2 and accepts_batches(router, node),
         )
-        self.sink = Sink(me, receipts.take_byte_hops, router.pace)
+        self.sink = Sink(me, receipts.take_byte_hops, router.pace, revision)
         self.stealing = WorkStealing(me, self.loads, self.runner, router.pace)
         self._handlers: dict[type, Callable[[NodeId, Any, Instant], list[Effect]]] = {
             Bid: self.coordinator.on_bid,

@@ -323,7 +323,7 @@ class ShardRunner:
         """Report a run that a worker has ended, and start queued work in the freed slot."""
         lease = self._running(event.run)
         if lease is None:
-            return [] if event.output is None else [BlobUnwanted(event.output)]
+            return [BlobUnwanted(cid) for cid in (event.output, *(event.out_files or ())) if cid]
         return [*self._finish(lease, event, now), *self._start(now)]
 
     def on_log(self, event: ShardLogged, now: Instant) -> list[Effect]:
@@ -491,6 +491,7 @@ class ShardRunner:
             output_bytes=event.output_bytes,
             wall_ns=event.wall_ns,
             sketch=event.sketch,
+            out_files=None if event.out_files is UNSET else event.out_files,
         )
         # Delay the report only if no shard needs this output and the leader supports batches.
         is_tiny = receipt is not None and event.wall_ns < BATCH_NS // 2
@@ -542,8 +543,9 @@ class ShardRunner:
         if shard.state is RunState.RUNNING:
             self.supply.end(shard.run, now)
             effects.append(StopShard(shard.run))
-        if shard.finished is not None and shard.finished.output is not None:
-            effects.append(BlobUnwanted(shard.finished.output))
+        if shard.finished is not None:
+            made = (shard.finished.output, *(shard.finished.out_files or ()))
+            effects += [BlobUnwanted(cid) for cid in made if cid]
         return effects
 
     def _renew(self, now: Instant) -> list[Effect]:

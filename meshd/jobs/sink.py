@@ -7,6 +7,7 @@ from collections.abc import Callable
 import msgspec
 
 from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, Persist, ReportJob
+from meshd.core.revision import REVISION
 from meshd.jobs.states import RESULT_ROW, ResultRow, result_rows
 from meshd.placement.messenger import JobMessenger
 from protocols.appended import shortened
@@ -27,7 +28,16 @@ class Sink:
     result stored for a shard is final, so a repeated announcement is idempotent.
     """
 
-    def __init__(self, me: NodeId, take_byte_hops: Callable[[Cid], int], pace: int = 1) -> None:
+    def __init__(
+        self,
+        me: NodeId,
+        take_byte_hops: Callable[[Cid], int],
+        pace: int = 1,
+        revision: int = REVISION,
+    ) -> None:
+        self._revision = revision
+        self._missing: dict[tuple[JobId, int], set[Cid]] = {}
+        """The blobs of each expected result that have not arrived: its output and other files."""
         self._take_byte_hops = take_byte_hops
         self._messenger = JobMessenger(me, "s", pace)
         self.rows: dict[tuple[JobId, int], ResultRow] = {}
@@ -57,7 +67,7 @@ class Sink:
                 job, shard = key[len(RESULT_ROW) :].rsplit("/", 1)
                 row = result_rows.decode(value)
                 self._add(JobId(job), int(shard), row)
-                effects.append(BlobWanted(row.output, me, FETCH_NS))
+                effects += [BlobWanted(cid, me, FETCH_NS) for cid in row.cids]
         return effects
 
     def on_ready(self, scheduler: NodeId, ready: ResultReady, now: Instant) -> list[Effect]:
@@ -75,31 +85,37 @@ class Sink:
         before = self.expected.get(key)
         if before is not None and _is_older(ready, before[1]):
             return []
+        if self._revision < 3:
+            ready = msgspec.structs.replace(ready, out_files=None)
         self.expected[key] = (scheduler, ready)
-        wanted: list[Effect] = [BlobWanted(ready.output, ready.holder, FETCH_NS)]
+        self._missing[key] = set(_cids(ready))
+        wanted: list[Effect] = [BlobWanted(cid, ready.holder, FETCH_NS) for cid in _cids(ready)]
         # A later epoch means a new holder. Cancel the fetch from the old one, which may never end.
-        return wanted if before is None else [*wanted, BlobUnwanted(before[1].output)]
+        return wanted if before is None else [*wanted, *map(BlobUnwanted, _cids(before[1]))]
 
     def forget(self, job: JobId) -> list[Effect]:
         """Delete all results of a job, and cancel the fetches of those that have not arrived."""
         effects: list[Effect] = []
         for key in [(job, shard) for shard in self.by_job.pop(job, ())]:
             effects.append(Persist(f"{RESULT_ROW}{job}/{key[1]}", None))
-            effects.append(BlobUnwanted(self.rows.pop(key).output))
+            effects += map(BlobUnwanted, self.rows.pop(key).cids)
         for key in [key for key in self.expected if key[0] == job]:
-            effects.append(BlobUnwanted(self.expected.pop(key)[1].output))
+            effects += map(BlobUnwanted, _cids(self.expected.pop(key)[1]))
+            del self._missing[key]
         return effects
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
-        """Persist and acknowledge every announced result whose output is the newly stored blob."""
+        """Persist and acknowledge every announced result that the newly stored blob completes."""
         effects: list[Effect] = []
         for key, (scheduler, ready) in list(self.expected.items()):
-            if ready.output != cid:
+            self._missing[key].discard(cid)
+            if self._missing[key]:
                 continue
-            del self.expected[key]
+            del self.expected[key], self._missing[key]
             home = ready.home or scheduler
+            hops = sum(map(self._take_byte_hops, _cids(ready)))
             row = ResultRow(
-                cid, ready.name, ready.shards, home, self._take_byte_hops(cid), ready.kind
+                ready.output, ready.name, ready.shards, home, hops, ready.kind, ready.out_files
             )
             self._add(*key, row)
             name = f"{RESULT_ROW}{ready.job}/{ready.result}"
@@ -109,11 +125,12 @@ class Sink:
         return effects
 
     def on_blob_failed(self, cid: Cid, code: str, now: Instant) -> list[Effect]:
-        """Report every announced result whose output could not be fetched as unavailable."""
+        """Report every announced result that lacks this blob as unavailable."""
         effects: list[Effect] = []
         for key, (scheduler, ready) in list(self.expected.items()):
-            if ready.output == cid:
-                del self.expected[key]
+            if cid in self._missing[key]:
+                del self.expected[key], self._missing[key]
+                effects += [BlobUnwanted(other) for other in _cids(ready) if other != cid]
                 effects.append(Note("result-unfetched", {"job": ready.job, "code": code}))
                 effects.append(self._unavailable(scheduler, ready, code, now))
         return effects
@@ -132,6 +149,11 @@ class Sink:
     ) -> Effect:
         unavailable = ResultUnavailable(ready.job, ready.shard, ready.epoch, code)
         return self._messenger.send(scheduler, unavailable, now)
+
+
+def _cids(ready: ResultReady) -> tuple[Cid, ...]:
+    """Return the blobs that make up a result: its output, and the archive of any other files."""
+    return (ready.output, *(ready.out_files or ()))
 
 
 def _is_older(ready: ResultReady, before: ResultReady) -> bool:

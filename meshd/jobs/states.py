@@ -14,7 +14,7 @@ import msgspec
 
 from protocols.appended import LastFieldOptional
 from protocols.bounds import Nanoseconds, Node_, ShardIndex
-from protocols.job import ResultStored
+from protocols.job import OutFiles, ResultStored
 from protocols.jobspec import JobSpec, Kind
 from protocols.receipt import SignedReceipt, read_receipt
 from protocols.sketch import Sketch
@@ -97,7 +97,7 @@ class JobRow(msgspec.Struct, frozen=True, array_like=True):
     """The replacement sinks, in order, one for each sink that was lost. The last is current."""
 
 
-class ShardRow(msgspec.Struct, frozen=True, array_like=True):
+class ShardRow(LastFieldOptional, frozen=True):
     """The persistent state of one shard or verification copy, including its lease.
 
     Every offer increments `epoch`, which acts as a fencing token: messages from earlier holders
@@ -126,6 +126,8 @@ class ShardRow(msgspec.Struct, frozen=True, array_like=True):
     """Total run time that the shard had accumulated when its newest checkpoint was saved."""
     resumed_ns: Duration = 0
     """Run time of the checkpoint that the current holder resumed from; 0 for a fresh start."""
+    out_files: OutFiles | None = None
+    """The other files that a finished run left in `out/`, or None if they are unknown or unused."""
 
     def to(self, phase: Phase, **changes: object) -> ShardRow:
         """Return a copy of the row in `phase`, with `changes` applied. The move must be legal."""
@@ -134,7 +136,7 @@ class ShardRow(msgspec.Struct, frozen=True, array_like=True):
 
     def unassigned(self, replaced: int) -> ShardRow:
         """Return a copy of the row that waits for a node again, without a holder or an output."""
-        made = {"output": None, "receipt": None, "byte_hops": 0, "sketch": None}
+        made = {"output": None, "receipt": None, "byte_hops": 0, "sketch": None, "out_files": None}
         return self.to(Phase.WAITING, holder=None, replaced=replaced, **made)
 
     def delivered(self, stored: ResultStored) -> ShardRow:
@@ -146,6 +148,8 @@ class ShardRow(msgspec.Struct, frozen=True, array_like=True):
 class ResultRow(LastFieldOptional, frozen=True):
     """The persistent record of one result that this node has stored as a job's sink."""
 
+    optional_items = 2
+
     output: Cid
     name: str
     """The name of the job that produced the result."""
@@ -156,6 +160,13 @@ class ResultRow(LastFieldOptional, frozen=True):
     byte_hops: int = 0
     """Network cost of fetching the result, in bytes multiplied by links crossed."""
     kind: Kind | None = None
+    out_files: OutFiles | None = None
+    """The other files that the program left in `out/`, or None if no node reported on them."""
+
+    @property
+    def cids(self) -> tuple[Cid, ...]:
+        """The blobs that the sink keeps for this result."""
+        return (self.output, *(self.out_files or ()))
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,6 +7,7 @@ import msgspec
 from meshd.core import Effect, Persist
 from meshd.jobs.job import ActiveJob
 from meshd.jobs.states import JOB_ROW, SHARD_ROW, JobRow, Phase, ShardRow, job_rows, shard_rows
+from protocols.appended import shortened
 from protocols.types import Instant, JobId, NodeId
 
 ENDED_MAX = 1_024
@@ -85,7 +86,7 @@ class JobStore:
 
     def keep_shard(self, job: ActiveJob, shard: int) -> Persist:
         """Return the effect that persists the current row of one shard."""
-        data = msgspec.msgpack.encode(job.shards[shard])
+        data = msgspec.msgpack.encode(shortened(job.shards[shard]))
         return Persist(shard_key(job.name, shard), data)
 
 

@@ -82,10 +82,17 @@ class CopyOutput(Protocol):
     def output(self) -> Cid | None: ...
     @property
     def sketch(self) -> Sketch | None: ...
+    @property
+    def out_files(self) -> tuple[Cid, ...] | None: ...
 
 
 def outputs_match(one: CopyOutput, other: CopyOutput, tolerance: float) -> bool:
-    """Return whether two outputs are identical, or their sketches agree within `tolerance`."""
+    """Return whether two outputs are identical, or their sketches agree within `tolerance`.
+
+    The runs' other files in `out/` must be identical too, if both nodes have reported them.
+    """
+    if one.out_files != other.out_files and None not in (one.out_files, other.out_files):
+        return False
     if one.output == other.output:
         return True
     if not tolerance or one.sketch is None or other.sketch is None:
@@ -98,9 +105,23 @@ def majority_output(made: Sequence[CopyOutput], agree: int, tolerance: float = 0
 
     If several outputs qualify, the one with the most votes wins, and then the lowest CID.
     """
-    counts = {copy.output: len(agreeing_nodes(copy, made, tolerance)) for copy in made}
-    best = min(counts, key=lambda cid: (-counts[cid], cid or ""), default=None)
-    return best if best is not None and counts[best] >= agree else None
+    counts = {
+        (run.output, run.out_files): len(agreeing_nodes(run, made, tolerance)) for run in made
+    }
+    best = min(counts, key=lambda key: (-counts[key], key[0] or ""), default=None)
+    return best[0] if best is not None and counts[best] >= agree else None
+
+
+def majority_files(made: Sequence[CopyOutput], output: Cid, agree: int) -> tuple[Cid, ...] | None:
+    """Return the other files that at least `agree` nodes made along with `output`, or None.
+
+    A node of release 0.2.0 votes on the output alone, so it cannot confirm any files.
+    """
+    nodes: dict[tuple[Cid, ...], set[NodeId | None]] = {}
+    for copy in made:
+        if copy.output == output and copy.out_files is not None:
+            nodes.setdefault(copy.out_files, set()).add(copy.holder)
+    return min((files for files in nodes if len(nodes[files]) >= agree), default=None)
 
 
 def agreeing_nodes(

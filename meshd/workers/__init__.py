@@ -2,16 +2,17 @@
 
 Read `pool.py` first, then `pipe.py` and `child/main.py`.
 
-| file              | purpose                                                       |
-|-------------------|---------------------------------------------------------------|
-| `pool.py`         | assigns shards to workers and kills runs that take too long   |
-| `process.py`      | starts, monitors and kills one worker process                 |
-| `pipe.py`         | defines the messages between the pool and a worker            |
-| `model_worker.py` | starts and calls the long-lived worker of a served model      |
-| `model_calls.py`  | defines the messages between the daemon and a model worker    |
-| `accelerators.py` | detects the GPUs and other accelerators that models can use   |
-| `scratch.py`      | creates temporary folders that are cleaned up after a crash   |
-| `child/`          | runs inside a worker: ONNX models, WebAssembly and commands   |
+| file                  | purpose                                                       |
+|-----------------------|---------------------------------------------------------------|
+| `pool.py`             | assigns shards to workers and kills runs that take too long   |
+| `process.py`          | starts, monitors and kills one worker process                 |
+| `compiled_modules.py` | compiles WebAssembly once for a node, and caches it           |
+| `pipe.py`             | defines the messages between the pool and a worker            |
+| `model_worker.py`     | starts and calls the long-lived worker of a served model      |
+| `model_calls.py`      | defines the messages between the daemon and a model worker    |
+| `accelerators.py`     | detects the GPUs and other accelerators that models can use   |
+| `scratch.py`          | creates temporary folders that are cleaned up after a crash   |
+| `child/`              | runs inside a worker: ONNX models, WebAssembly and commands   |
 
 Worker processes import this package and must start quickly, so this file imports nothing.
 """

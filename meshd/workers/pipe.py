@@ -22,6 +22,12 @@ from protocols.types import Cid
 READY = "ready"
 """The code of a worker's first message, which reports that the worker has finished starting."""
 
+UNLOADABLE = "unloadable"
+"""The code with which a worker reports that it cannot load a module's cached machine code."""
+
+BAD_MODULE_STATUS = 3
+"""The exit status with which the WebAssembly compiler reports an invalid module."""
+
 ANSWER_BYTES_MAX = 64 * 1024
 """Maximum encoded size of a worker's reply. A longer reply is treated as a crash."""
 
@@ -41,6 +47,8 @@ class Assignment(NamedTuple):
     """The names of the accelerators that the shard's daemon offers."""
     inline: bool = False
     """Whether a small output is returned in the reply instead of being left at `output`."""
+    compiled: str | None = None
+    """The path of a WebAssembly module's machine code, or None if the worker must compile it."""
 
 
 _assignments = msgspec.msgpack.Decoder(Assignment)

@@ -7,9 +7,9 @@ codes:
 
 "ok", "stopped", "wall-limit", "memory-limit", "output-limit", "scratch-limit", "open-files-limit",
 "fuel-limit", "bad-model", "bad-module", "bad-input", "unknown-import", "wasm-failed",
-"command-failed", "no-accelerator", "command-not-allowed", "blob-missing", "executor-full" or
-"crashed". If the output cannot be stored, the code is "store-full", "store-failed" or
-"blob-too-large".
+"out-files-limit", "command-failed", "no-accelerator", "command-not-allowed", "blob-missing",
+"executor-full" or "crashed". If the output cannot be stored, the code is "store-full",
+"store-failed" or "blob-too-large".
 
 A `_Run` tracks one run from the queue until its output is in the blob store. While a program runs,
 a `CheckpointWatcher` copies the checkpoints that it saves.
@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shutil
 import stat
 from collections import deque
 from collections.abc import Callable
@@ -33,10 +34,11 @@ from meshd.adapters.blob_store import BlobStore, name_file
 from meshd.adapters.processes import usable_cores
 from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished, ShardLogged
 from meshd.workers.child.limits import out_of_memory
-from meshd.workers.pipe import Assignment
+from meshd.workers.compiled_modules import CompiledModules
+from meshd.workers.pipe import UNLOADABLE, Assignment
 from meshd.workers.process import WorkerProcess
 from meshd.workers.scratch import scratch_folder
-from protocols.bounds import PUSHED_BYTES_MAX, STDERR_CHARACTERS_MAX
+from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX, STDERR_CHARACTERS_MAX
 from protocols.errors import MeshError
 from protocols.types import SECOND, Cid, Duration
 
@@ -61,6 +63,9 @@ At this limit workers wait, so a slow disk applies backpressure.
 
 STDERR_BYTES_MAX = 65_536
 """Maximum bytes of a run's stderr, and of its live stdout, posted as `ShardLogged` events."""
+
+COMPILED_FOLDER = "compiled"
+"""Name of the folder, next to a daemon's blob store, that caches compiled WebAssembly."""
 
 _CHECK_S = 0.05
 """Interval between checks of a model's or a module's memory, and between pauses on a hot node.
@@ -94,6 +99,7 @@ class ShardExecutor:
         accelerators: tuple[str, ...] = (),
     ) -> None:
         self.pool = pool
+        self.modules = CompiledModules(blobs.folder.with_name(COMPILED_FOLDER))
         self.accelerators = accelerators
         self.blobs = blobs
         self.post = post
@@ -113,7 +119,13 @@ class ShardExecutor:
             self.post(ShardFinished(shard.run, "command-not-allowed", message))
             return
         run = _Run(
-            shard, self.blobs, self._post, self._finish, self.inject_upset, self.accelerators
+            shard,
+            self.blobs,
+            self.modules,
+            self._post,
+            self._finish,
+            self.inject_upset,
+            self.accelerators,
         )
         if not self.pool.offer(run):
             message = f"{self.pool.queue_max} shards are already queued"
@@ -245,7 +257,7 @@ class WorkerPool:
                     if is_own_memory or finished.code == "crashed":
                         # A failed allocation can leave native libraries in an inconsistent state.
                         await worker.kill()
-                    if finished.data is not None:
+                    if finished.data is not None and run.archive is None:
                         run.finish(run.hold_output(finished, finished.data))
                         continue
                     await self._ending.acquire()
@@ -288,6 +300,7 @@ class _Run:
 
     shard: RunShard
     blobs: BlobStore
+    modules: CompiledModules
     post: Post
     finish: Callable[[ShardFinished], None]
     inject_upset: InjectUpset | None = None
@@ -297,6 +310,8 @@ class _Run:
     """The cancel scope of the current wait for the worker; cancelling it forces a check."""
     output: Path | None = None
     """The temporary path of the output until it is moved into the blob store."""
+    archive: Path | None = None
+    """The temporary path of the archive of the program's other files, if it left any."""
     stderr_bytes: int = 0
     """The number of bytes of the program's stderr that have been posted."""
     stdout_bytes: int = 0
@@ -317,13 +332,52 @@ class _Run:
             is_plain = self.inject_upset is None and not self.shard.options.live_output
             with self.blobs.using(*names) as paths:
                 files = dict(zip(names, map(str, paths), strict=True))
-                await worker.send(
-                    Assignment(self.shard, files, str(self.output), self.accelerators, is_plain)
-                )
-                return await self._watch(worker)
+                task = Assignment(self.shard, files, str(self.output), self.accelerators, is_plain)
+                finished = await self._assign(worker, task)
+            if finished.code != "ok" or self.shard.kind == "onnx":
+                return finished
+            return await self._take_archive(worker.run_folder.out_archive, finished)
         except (MeshError, OSError) as error:
             failure = _worker_failure(error)
             return self.ended(failure.code, failure.message)
+
+    async def _assign(self, worker: WorkerProcess, task: Assignment) -> ShardFinished:
+        """Give the worker its task and return the reply.
+
+        WebAssembly is compiled first, so the time and memory for that are not the shard's.
+        """
+        shard = self.shard
+        if shard.kind == "wasm" and shard.model is not None:
+            cids = shard.options.parts.get(shard.model, (shard.model,))
+            parts = [Path(task.files[cid]) for cid in cids]
+            for _ in range(2):  # the second attempt replaces cached code that cannot be loaded
+                compiled = None
+                with trio.CancelScope() as self.scope:
+                    if not self.stopped:
+                        compiled = await self.modules.get(
+                            shard.model, parts, counted=shard.fuel > 0
+                        )
+                if self.stopped:
+                    return self.ended(*_STOPPED)
+                if compiled is None:
+                    break
+                await worker.send(task._replace(compiled=str(compiled)))
+                finished = await self._watch(worker)
+                if finished.code != UNLOADABLE:
+                    return finished
+                self.modules.discard(compiled)
+        await worker.send(task)
+        return await self._watch(worker)
+
+    async def _take_archive(self, packed: Path, finished: ShardFinished) -> ShardFinished:
+        """Move the archive of a program's files, if any, out of the reach of the next program."""
+        if os.access(packed, os.F_OK):
+            self.archive = self.blobs.fresh_path()
+            try:
+                await trio.to_thread.run_sync(_move_by_copy, packed, self.archive)
+            except OSError as error:
+                return self.ended("store-failed", f"cannot store the files in out/: {error}")
+        return replace(finished, out_files=())
 
     async def _watch(self, worker: WorkerProcess) -> ShardFinished:
         """Wait for the worker's reply, while enforcing limits and posting logs and checkpoints.
@@ -409,14 +463,20 @@ class _Run:
         if finished.code != "ok" or self.output is None:
             return finished
         try:
+            if self.archive is not None:
+                files, _ = await trio.to_thread.run_sync(self._adopt, self.archive, BLOB_BYTES_MAX)
+                finished = replace(finished, out_files=(files,))
+            if finished.data is not None:
+                return replace(finished, output=self.blobs.hold(finished.data))
             if self.inject_upset is not None:
                 finished = await trio.to_thread.run_sync(self.inject_upset, self.output, finished)
-            cid, data = await trio.to_thread.run_sync(self._adopt, self.output)
+            size_max = self.shard.output_bytes_max
+            cid, data = await trio.to_thread.run_sync(self._adopt, self.output, size_max)
             return replace(finished, output=cid, data=data)
-        except MeshError as error:
-            return self.ended(error.code, error.message)
+        except MeshError as error:  # The node still releases an archive that was stored.
+            return replace(self.ended(error.code, error.message), out_files=finished.out_files)
 
-    def _adopt(self, output: Path) -> tuple[Cid, bytes | None]:
+    def _adopt(self, output: Path, size_max: int) -> tuple[Cid, bytes | None]:
         """Move an output into the blob store; return its CID, and its bytes if it is small.
 
         This blocks on the disk, so it must run in a thread.
@@ -426,17 +486,27 @@ class _Run:
             data = output.read_bytes() if size <= PUSHED_BYTES_MAX else None
         except OSError as error:
             raise MeshError("store-failed", f"cannot store an output: {error}") from error
-        if size > self.shard.output_bytes_max:
-            message = f"the output is {size} bytes; the limit is {self.shard.output_bytes_max}"
+        if size > size_max:
+            message = f"the output is {size} bytes; the limit is {size_max}"
             raise MeshError("output-limit", message)
         self.blobs.adopt(output, cid, size)
         return cid, data
 
     def remove_output(self) -> None:
-        """Delete the temporary output file, unless it has been moved into the blob store."""
-        if self.output is not None:
+        """Delete the run's temporary files, unless they have been moved into the blob store."""
+        for path in filter(None, (self.output, self.archive)):
             with contextlib.suppress(OSError):
-                self.output.unlink(missing_ok=True)
+                path.unlink(missing_ok=True)
+
+
+def _move_by_copy(source: Path, target: Path) -> None:
+    """Move a file from a worker's folder. A copy shares no inode with what a program can reach."""
+    descriptor = os.open(source, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+    with os.fdopen(descriptor, "rb") as file, target.open("wb") as copy:
+        source.unlink()
+        if not stat.S_ISREG(os.fstat(descriptor).st_mode):
+            raise OSError("their archive is not a regular file")
+        shutil.copyfileobj(file, copy, _COPY_BYTES)
 
 
 CHECKPOINT_PAUSE_MIN_S = 0.5

@@ -261,9 +261,7 @@ def _check_drained(simulator: Simulator, host: Host) -> None:
     )
     shards = node.scheduler.runner.view()
     require(not shards, "no shard is held forever", host.name, shards[:1])
-    rows = [
-        row.output for results in node.scheduler.sink.view().values() for row in results.values()
-    ]
+    rows = [cid for row in node.scheduler.sink.rows.values() for cid in row.cids]
     if any("jobs" in one.waived for one in simulator.hosts.values()):
         # A leader that has forgotten a job never ends it, so replicas keep it until it expires.
         rows += [cid for replica in node.scheduler.replicator.live.values() for cid in replica.kept]

@@ -133,6 +133,14 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "full.",
             "Raise the limit, or remove temporary files sooner.",
         ),
+        "out-files-limit": (
+            "The files that the shard left in `out/` are too large, too many or unreadable.",
+            "Use smaller shards, or keep temporary files outside `out/`.",
+        ),
+        "out-files-lost": (
+            "A node of release 0.2.0 or earlier discarded any files that a shard left in `out/`.",
+            "Upgrade the nodes, and run the job again.",
+        ),
         "open-files-limit": (
             "A process of the shard had too many files open at once.",
             "Close files sooner.",

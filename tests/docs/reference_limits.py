@@ -122,6 +122,22 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "",
             "open-files-limit",
         ),
+        Limit(
+            "other files that one shard returns from `out/`",
+            "meshd.workers:OUT_FILES_BYTES_MAX",
+            "bytes",
+            "out-files-limit",
+        ),
+        Limit(
+            "a node's cache of compiled WebAssembly", "meshd.workers:COMPILED_BYTES_MAX", "bytes"
+        ),
+        Limit("seconds to compile one module", "meshd.workers:COMPILE_S_MAX", "", "bad-module"),
+        Limit(
+            "memory to compile one module",
+            "meshd.workers:COMPILER_BYTES_MAX",
+            "bytes",
+            "bad-module",
+        ),
         Limit("models that a worker process keeps loaded", "meshd.workers:MODELS_MAX"),
         Limit(
             "total size of the models that a worker process keeps loaded",

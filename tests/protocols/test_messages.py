@@ -169,7 +169,8 @@ def test_message_survives_the_wire(name: str, kind: type, data: st.DataObject) -
 def test_message_is_an_array_with_its_tag_first(name: str, kind: Any) -> None:
     raw = msgspec.msgpack.decode(CODECS[name][0].encode(example(kind)))
     assert raw[0] == kind.__struct_config__.tag
-    assert len(raw) == 1 + len(kind.__struct_fields__) - issubclass(kind, LastFieldOptional)
+    omitted = kind.optional_items if issubclass(kind, LastFieldOptional) else 0
+    assert len(raw) == 1 + len(kind.__struct_fields__) - omitted
 
 
 @pytest.mark.parametrize(("name", "kind", "field"), FIELDS)

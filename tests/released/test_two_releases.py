@@ -122,6 +122,28 @@ def test_both_releases_lead_run_and_guard_tiny_shards(mesh: MixedMesh) -> None:
         assert "n0" not in {row["holder_name"] for row in mesh["n1"].job("env")["shard_list"]}
 
 
+@only_0_2_0
+def test_files_in_out_arrive_or_are_reported_as_lost(mesh: MixedMesh) -> None:
+    old, new, other = ring(mesh, [True, False, False])
+    shards = [{"command": ["sh", "-c", "echo file > out/a; echo result"]}]
+    for job, leader, holder, sink in (
+        ("whole", new, other, new),
+        ("holder", new, old, new),
+        ("leader", old, other, new),
+        ("sink", new, other, old),
+    ):
+        spec = {"name": job, "kind": "command", "shards": shards, "sink": sink}
+        mesh.client(leader).post("/v1/jobs", spec=spec | {"placement": {"nodes": [holder]}}, id=job)
+        assert mesh[leader].wait(job)["status"] == "completed"
+        assert mesh[sink].result(job) == [b"result\n"]
+        folder = mesh.folder / f"files-{job}"
+        run = meshd("job", "result", job, "--outputs", str(folder), home=mesh.folder / sink)
+        if job == "whole":
+            assert run.code == 0 and (folder / "shard-0000" / "a").read_text() == "file\n"
+        else:
+            assert run.code and "shard 0 were discarded" in run.err
+
+
 def catalogue(folder: Path, count: int) -> str:
     """In an order that rules 2 do not keep."""
     lines = (EXPERIMENTS / "oneweb-2025-09-23.tle").read_text().splitlines(keepends=True)

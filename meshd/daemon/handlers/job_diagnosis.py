@@ -47,7 +47,8 @@ def _differing(view: JobView) -> tuple[int, int] | None:
     outputs: dict[int, dict[tuple[str | None, str], str]] = {}
     for copy in view.shards:
         if copy.row.phase is Phase.FINISHED and copy.row.output:
-            outputs.setdefault(copy.shard, {})[copy.row.holder, copy.row.output] = copy.row.output
+            made = " ".join((copy.row.output, *(copy.row.out_files or ())))
+            outputs.setdefault(copy.shard, {})[copy.row.holder, made] = made
     for shard, own in outputs.items():
         if len(own) == len(set(own.values())) >= least:
             return shard, len(own)

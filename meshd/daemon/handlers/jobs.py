@@ -42,11 +42,11 @@ from meshd.daemon.handlers.job_admission import (
 from meshd.daemon.handlers.job_diagnosis import diagnose_job
 from meshd.daemon.handlers.power import receipt_of
 from meshd.jobs.shard_runner import RunState
-from meshd.jobs.states import JobStatus, JobView, Phase, ShardView
+from meshd.jobs.states import JobStatus, JobView, Phase, ResultRow, ShardView
 from meshd.sky.timescale import format_time
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.jobspec import JobSpec
-from protocols.types import MILLISECOND, SECOND, Cid, JobId, NodeId
+from protocols.types import MILLISECOND, SECOND, JobId, NodeId
 
 ANSWER_S = 10.0
 """Timeout for the node to accept a submitted job or to complete a cancellation."""
@@ -227,14 +227,18 @@ class JobsApi:
             kinds = dict.fromkeys(range(total) if max(outputs) < total else ())
             kinds |= {shard: row.kind for shard, row in outputs.items()}
         return [
-            self._output(shard, row.output, kind, request)
+            self._output(shard, row, kind, request)
             if (row := outputs.get(shard))
             else JobOutput(shard, "", None, kind)
             for shard, kind in sorted(kinds.items())
         ]
 
-    def _output(self, shard: int, cid: Cid, kind: str | None, request: ResultRequest) -> JobOutput:
+    def _output(
+        self, shard: int, row: ResultRow, kind: str | None, request: ResultRequest
+    ) -> JobOutput:
+        cid = row.output
         output = JobOutput(shard, cid, self._context.blobs.size(cid), kind)
+        output.files_cid = None if row.out_files is None else next(iter(row.out_files), "")
         is_wanted = request.data == "yes" and (output.bytes or 0) <= INLINE_OUTPUT_BYTES_MAX
         if is_wanted and (data := self._context.blobs.get(cid)) is not None:
             output.data = b64encode(data).decode()

@@ -19,9 +19,10 @@ from typing import BinaryIO
 import msgspec
 from msgspec import UNSET
 
-from meshd.core import RunShard, ShardFinished
+from meshd.core import ShardFinished
 from meshd.workers.child import command, limits
 from meshd.workers.child.onnx import OnnxRunner, choose_accelerators
+from meshd.workers.child.out_files import pack_out_files
 from meshd.workers.child.run_folder import RUN_FOLDER, RunFolder
 from meshd.workers.child.shard_blobs import ShardBlobs
 from meshd.workers.child.sketch import sketch_of
@@ -94,7 +95,7 @@ class Worker:
             if shard.kind == "onnx":
                 finished = self._run_model(assignment, blobs)
             else:
-                self._run_program(shard, blobs, output)
+                self._run_program(assignment, blobs)
             size = output.stat().st_size
             data = None
             if assignment.inline and size <= min(PUSHED_BYTES_MAX, shard.output_bytes_max):
@@ -136,8 +137,10 @@ class Worker:
         used = UNSET if wanted == CPU else outputs.accelerator
         return ShardFinished(shard.run, "ok", sketch=sketch, accelerator=used)
 
-    def _run_program(self, shard: RunShard, blobs: ShardBlobs, output: Path) -> None:
-        """Run a command or a WebAssembly module in the run folder, with its result in `output`."""
+    def _run_program(self, assignment: Assignment, blobs: ShardBlobs) -> None:
+        """Run a command or a WebAssembly module in the run folder, and collect what it wrote."""
+        shard = assignment.shard
+        output = Path(assignment.output)
         folder = self._run_folder
         folder.prepare(shard, blobs)
         files = FileWatch(shard, folder, output)
@@ -147,11 +150,14 @@ class Worker:
             elif shard.model is None:
                 raise MeshError("bad-module", "a wasm shard needs a module")
             else:
-                module = blobs.whole(shard.model, folder.folder)
-                self._modules.run(shard.model, module, shard, folder, output, files)
+                source = blobs.whole(shard.model, folder.folder)
+                module = self._modules.load(shard, source, assignment.compiled)
+                self._modules.run(module, shard, folder, output, files)
         finally:
             files.finish()  # a limit takes precedence over the failure that it caused
         folder.collect(output)
+        folder.out_archive.unlink(missing_ok=True)
+        pack_out_files(folder)
 
 
 if __name__ == "__main__":

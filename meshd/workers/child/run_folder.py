@@ -50,6 +50,7 @@ class RunFolder:
     - `files/`: the job's files. A command also finds them at their own relative paths.
     - `out/result`: the output, if the program writes it here instead of to stdout.
     - `out/state`: the program's latest checkpoint, which it must replace atomically.
+    - `out/`: any other files to return with the output.
     """
 
     folder: Path
@@ -70,6 +71,11 @@ class RunFolder:
         It is outside the run folder, because the pool reads it after that folder has been cleared.
         """
         return self.folder.with_name(STDERR_FILE)
+
+    @cached_property
+    def out_archive(self) -> Path:
+        """The archive of the program's other files in `out/`, which the pool takes after a run."""
+        return self.folder.with_name("out.tar")
 
     @cached_property
     def state(self) -> Path:
@@ -114,8 +120,10 @@ class RunFolder:
 
     def collect(self, target: Path) -> None:
         """Copy `out/result`, if it is a regular file, over the program's stdout in `target`."""
-        if self.result.is_file() and not self.result.is_symlink():  # a symlink could escape
-            shutil.copyfile(self.result, target, follow_symlinks=False)
+        result = self.result
+        # A symbolic link could lead outside the folder.
+        if result.is_file() and not result.is_symlink() and not result.parent.is_symlink():
+            shutil.copyfile(result, target, follow_symlinks=False)
 
     def stderr_ends(self) -> bytes:
         """Return the program's stderr, without its middle if it is long."""

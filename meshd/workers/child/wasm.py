@@ -3,7 +3,7 @@
 A module reads its input from stdin, and its arguments follow the program name "main.wasm". It can
 also read its inputs as /in/0, /in/1 and so on, and the job's files under /files or at their
 own relative paths. All of these are read-only. Its output is what it writes to /out/result, or else
-to stdout.
+to stdout. Other files that it writes to /out are returned too.
 
 NaNs are canonicalised, so the output is identical on every CPU unless the module reads the clock or
 random numbers.
@@ -14,7 +14,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import cache
 from pathlib import Path
 from typing import TypeVar
@@ -28,8 +28,9 @@ from meshd.workers.child import limits
 from meshd.workers.child.model_cache import ModelCache
 from meshd.workers.child.run_folder import RunFolder
 from meshd.workers.child.watch import SAMPLE_S, FileWatch
+from meshd.workers.pipe import UNLOADABLE
 from protocols.errors import MeshError
-from protocols.types import SECOND, Cid
+from protocols.types import SECOND
 
 _T = TypeVar("_T")
 
@@ -97,10 +98,30 @@ class WasmRunner:
         self._modules = {counted: ModelCache[Module | Component]() for counted in (False, True)}
         self._alarm = _Alarm()
 
+    def load(self, shard: RunShard, source: Path, compiled: str | None) -> Module | Component:
+        """Return a shard's module: from memory, from its machine code, or by compiling `source`.
+
+        Raises:
+            MeshError: "bad-module", or `UNLOADABLE` if the file `compiled` does not suit this CPU.
+        """
+        engine = _engine(shard.fuel > 0)
+        modules = self._modules[shard.fuel > 0]
+        module = modules.get(shard.model)
+        if module is not None:
+            return module
+        if compiled is None:
+            with limits.memory(shard.memory_bytes):
+                module = _checked(_compile, engine, source.read_bytes())
+        else:
+            with source.open("rb") as file:
+                is_component = file.read(len(_COMPONENT_HEAD)) == _COMPONENT_HEAD
+            module = _deserialize(Component if is_component else Module, engine, compiled)
+        modules.keep(shard.model, module, source.stat().st_size)
+        return module
+
     def run(
         self,
-        cid: Cid,
-        module: Path,
+        module: Module | Component,
         shard: RunShard,
         folder: RunFolder,
         target: Path,
@@ -109,8 +130,7 @@ class WasmRunner:
         """Run a WebAssembly module to completion under the shard's limits.
 
         Args:
-            cid: The module's CID, which is its key in the cache.
-            module: The path of the module.
+            module: The module that `load` returned for this shard.
             shard: The arguments, environment and limits of the run.
             folder: The prepared folder with the module's inputs and files.
             target: The file that receives the module's stdout.
@@ -120,19 +140,11 @@ class WasmRunner:
             MeshError: "bad-module", "unknown-import", "fuel-limit", "wall-limit", "memory-limit" or
                 "wasm-failed".
         """
-        with limits.memory(shard.memory_bytes):
-            compiled = self._compiled(cid, module, counted=shard.fuel > 0)
-            with self._alarm.watching(_engine(shard.fuel > 0), shard.wall_ns / SECOND, files):
-                _run(compiled, shard, folder, target)
-
-    def _compiled(self, cid: Cid, path: Path, *, counted: bool) -> Module | Component:
-        modules = self._modules[counted]
-        module = modules.get(cid)
-        if module is None:
-            data = path.read_bytes()
-            module = _checked(_compile, _engine(counted), data)
-            modules.keep(cid, module, len(data))
-        return module
+        with (
+            limits.memory(shard.memory_bytes),
+            self._alarm.watching(_engine(shard.fuel > 0), shard.wall_ns / SECOND, files),
+        ):
+            _run(module, shard, folder, target)
 
 
 class _Alarm:
@@ -189,6 +201,26 @@ class _Alarm:
 
 def _compile(engine: wasmtime.Engine, data: bytes) -> Module | Component:
     return Component(engine, data) if data.startswith(_COMPONENT_HEAD) else Module(engine, data)
+
+
+def machine_code(data: bytes, *, counted: bool) -> bytearray:
+    """Compile a module, with fuel metering if `counted`, to code that `WasmRunner.load` accepts.
+
+    Raises:
+        MeshError: "bad-module" if the module is invalid.
+    """
+    return _checked(_compile, _engine(counted), data).serialize()
+
+
+def _deserialize(
+    kind: type[Module] | type[Component], engine: wasmtime.Engine, path: str
+) -> Module | Component:
+    with suppress(WasmtimeError):  # a file system mounted with noexec cannot map code
+        return kind.deserialize_file(engine, path)
+    try:
+        return kind.deserialize(engine, Path(path).read_bytes())
+    except (WasmtimeError, OSError) as error:
+        raise MeshError(UNLOADABLE, _one_line(error)) from None
 
 
 def check_module(data: bytes) -> None:

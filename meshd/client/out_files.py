@@ -1,0 +1,68 @@
+"""Downloads the files that a job's programs wrote to `out/`, other than `result` and `state`."""
+
+from __future__ import annotations
+
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from meshd.adapters.atomic_file import unwritable_error
+from meshd.adapters.folder_archive import unpack
+from meshd.client.connection import Client
+from protocols.bounds import BLOB_BYTES_MAX
+from protocols.errors import MeshError
+
+
+def save_out_files(client: Client, rows: list[dict[str, Any]], folder: Path) -> list[Path]:
+    """Write each shard's files to a subfolder such as `shard-0000`, and return their paths.
+
+    A file of the same name is replaced, and other files in the folder are left alone.
+
+    Args:
+        rows: All of the job's `JobOutput` records, whose positions number the subfolders.
+
+    Raises:
+        MeshError: "bad-folder" if an archive is damaged, or another code if it cannot be
+            downloaded or written.
+    """
+    paths: list[Path] = []
+    try:
+        folder.mkdir(parents=True, exist_ok=True)
+        for number, row in enumerate(rows):
+            if row.get("files_cid"):
+                paths += _save(client, row["files_cid"], folder / f"shard-{number:04d}")
+    except OSError as error:
+        raise unwritable_error(Path(error.filename2 or error.filename or folder), error) from None
+    return paths
+
+
+def unreported_error(rows: list[dict[str, Any]]) -> MeshError | None:
+    """Return the error for results whose files an earlier release may have discarded, or None."""
+    programs = [row for row in rows if row["cid"] and row.get("kind") != "onnx"]
+    shards = [str(row["shard"]) for row in programs if row.get("files_cid") is None]
+    if not shards:
+        return None
+    named = ", ".join(shards[:10]) + (f" and {len(shards) - 10} more" if len(shards) > 10 else "")
+    return MeshError(
+        "out-files-lost",
+        f"any files in out/ of {'shard' if len(shards) == 1 else 'shards'} {named} were discarded, "
+        "because a node of release 0.2.0 or earlier ran, coordinated or stored them; upgrade the "
+        "nodes, or avoid them with [placement], and run the job again",
+    )
+
+
+def _save(client: Client, cid: str, target: Path) -> list[Path]:
+    """Unpack an archive beside `target`, and move its files there once all of them are whole."""
+    with (
+        tempfile.TemporaryDirectory(prefix=".meshd-", dir=target.parent) as unpacked,
+        tempfile.TemporaryFile(dir=target.parent) as archive,
+    ):
+        archive.writelines(client.blob_chunks(cid))
+        archive.seek(0)
+        entries = unpack(archive, Path(unpacked), BLOB_BYTES_MAX)
+        for entry in entries:
+            path = target / entry.path
+            (path if entry.is_folder else path.parent).mkdir(parents=True, exist_ok=True)
+            if not entry.is_folder:
+                Path(unpacked, entry.path).replace(path)
+    return [target / entry.path for entry in entries if not entry.is_folder]

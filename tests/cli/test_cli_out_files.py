@@ -1,0 +1,75 @@
+"""Tests that the files which programs write to `out/` come back through real daemons."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import trio
+from wasmtime import wat2wasm
+
+from meshd.client import AsyncMesh, Job, Mesh
+from tests.cli.conftest import meshd, up
+
+pytestmark = pytest.mark.long
+
+WRITER = """(module
+  (import "wasi_snapshot_preview1" "path_open"
+    (func $open (param i32 i32 i32 i32 i32 i64 i64 i32 i32) (result i32)))
+  (memory (export "memory") 1) (data (i32.const 16) "made")
+  (func (export "_start") (drop (call $open (i32.const 5) (i32.const 0) (i32.const 16)
+    (i32.const 4) (i32.const 1) (i64.const 64) (i64.const 0) (i32.const 0) (i32.const 0)))))"""
+"""A WebAssembly module that creates the empty file /out/made."""
+
+
+@pytest.fixture(scope="module")
+def home(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
+    folder = tmp_path_factory.mktemp("files")
+    up(folder, "--name", "alone", "--allow-command")
+    yield folder
+    meshd("down", home=folder)
+
+
+def contents(folder: Path) -> dict[str, bytes]:
+    files = (path for path in folder.rglob("*") if path.is_file())
+    return {str(path.relative_to(folder)): path.read_bytes() for path in files}
+
+
+def test_files_with_any_name_and_size_come_back(home: Path, tmp_path: Path) -> None:
+    (tmp_path / "private").write_text("private")
+    script = (
+        "echo {shard} > out/result; echo s > out/state; test {shard} = 1 && exit; "
+        "mkdir -p out/a/state; echo x > 'out/a/state/-é \\ \n.txt'; echo y > y; "
+        f"ln -s ../y out/near; ln -s {tmp_path}/private out/far; "
+        "head -c 20000000 /dev/zero > out/large"
+    )
+    Mesh(home).run(Job(command=["sh", "-c", script], shards=2), "odd")
+    assert "--outputs DIR" in meshd("job", "result", "odd", home=home).err
+    assert "'out/far' is not returned" in meshd("job", "logs", "odd", home=home).out
+    for _again in range(2):
+        run = meshd("job", "result", "odd", "--outputs", str(tmp_path / "got"), home=home)
+        assert (run.code, run.out) == (0, "0\n1\n"), run.err
+    assert contents(tmp_path / "got") == {
+        "shard-0000/a/state/-é \\ \n.txt": b"x\n",
+        "shard-0000/near": b"y\n",
+        "shard-0000/large": bytes(20_000_000),
+    }
+    blocked = meshd("job", "result", "odd", "--outputs", str(tmp_path / "private"), home=home)
+    assert blocked.code and "cannot write" in blocked.err
+
+
+def test_both_clients_download_the_files_of_a_module(home: Path, tmp_path: Path) -> None:
+    (tmp_path / "writer.wasm").write_bytes(wat2wasm(WRITER))
+    Mesh(home).run(Job(kind="wasm", model="writer.wasm"), "module", tmp_path)
+    made = [tmp_path / "got" / "shard-0000" / "made"]
+    assert Mesh(home).outputs("module", tmp_path / "got") == made
+    made[0].unlink()
+    assert trio.run(AsyncMesh(home).outputs, "module", tmp_path / "got") == made
+    assert made[0].exists()
+
+
+def test_files_beyond_their_limit_fail_the_shard(home: Path) -> None:
+    sparse = "dd if=/dev/null of=out/huge bs=1048576 seek=1025"
+    run = meshd("job", "run", "--", "sh", "-c", sparse, MESHD_HOME=str(home))
+    assert run.code and "the limit is 1,073,741,824" in run.err
