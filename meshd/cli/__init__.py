@@ -40,6 +40,7 @@ SECTIONS = {
     "Tunnel traffic": ("forward", "proxy", "expose"),
     "Routes": ("route", "table", "ping", "trace"),
     "Orbits and links": ("constellations", "links", "elements", "topology", "export"),
+    "Close approaches": ("conjunctions",),
     "This program": ("version", "completion"),
 }
 """Headings of `meshd --help`, each with the commands listed under it."""
@@ -133,6 +134,7 @@ COMMANDS = (
     "sky.constellations",
     "topology.topology",
     "export.export",
+    "conjunctions.conjunctions",
     "letters.send",
     "letters.recv",
     "letters.letters",

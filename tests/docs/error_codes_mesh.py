@@ -440,6 +440,14 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "bad-json": ("The file is not valid JSON.", "Fix the line that the message names."),
         "bad-csv": ("The file is not valid CSV.", "Fix the line that the message names."),
+        "bad-cdm": (
+            "The file is not a valid conjunction data message.",
+            "Fix the line that the message names.",
+        ),
+        "no-radius": (
+            "A conjunction data message does not give the size of its objects.",
+            "Give the sum of their radii with `--radius-m`.",
+        ),
         "bad-xml": (
             "The XML is malformed, or uses forbidden features.",
             "Remove any entity and document type declarations.",

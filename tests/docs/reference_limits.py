@@ -229,6 +229,8 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
     ),
     "Constellations and routes": (
         Limit("satellites in a constellation", "meshd.sky:SATELLITES_MAX", "", "bad-shell"),
+        Limit("distance of a screening", "meshd.conjunctions:DISTANCE_KM_MAX", "km", "usage"),
+        Limit("period of a screening", "meshd.conjunctions:SCREENING_DAYS_MAX", "days", "usage"),
         Limit(
             "element sets in one file", "meshd.sky:CATALOG_ELEMENTS_MAX", "", "catalog-too-large"
         ),
