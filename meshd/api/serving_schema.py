@@ -238,7 +238,7 @@ class ExposeRequest(Request, frozen=True):
     nodes: list[NonEmpty] = msgspec.field(default_factory=list)
     """The nodes that may connect to the targets; all nodes if empty."""
     remove: bool = False
-    """Whether to stop exposing the targets instead of exposing them."""
+    """Whether to stop exposing the targets, to `nodes` if any are given and otherwise to all."""
 
 
 class ExposedTarget(msgspec.Struct):
@@ -255,6 +255,32 @@ class ForwardRequest(Request, frozen=True):
 
     forwards: NonEmpty
     """The port forwards, one per line, each written as `[BIND:]PORT:NODE[:HOST]:PORT[/udp]`."""
+
+
+class SaveForwardsRequest(Request, frozen=True):
+    """A request to add or remove port forwards that the daemon reopens at every start."""
+
+    forwards: list[NonEmpty]
+    """The forwards, each written as `[BIND:]PORT:NODE[:HOST]:PORT[/udp]`."""
+    remove: bool = False
+    """Whether to remove the forwards, which may then be written as `[BIND:]PORT[/udp]`."""
+
+
+class SavedForward(msgspec.Struct, frozen=True):
+    """A port forward that the daemon reopens at every start."""
+
+    address: str
+    """The local address, as `HOST:PORT`."""
+    node: str
+    """Id of the node at the far end of the tunnel."""
+    node_name: str
+    """Name of the node at the far end of the tunnel, or its id if the name is not known."""
+    target: str
+    """The destination at the far end, as `HOST:PORT/PROTOCOL`."""
+    listening: bool
+    """Whether the local port is open. The daemon keeps trying to open a port that is taken."""
+    error: str
+    """The reason why the port is not open, or why the latest connection failed; otherwise empty."""
 
 
 class ProxyRequest(Request, frozen=True):

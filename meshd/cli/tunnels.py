@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import statistics
-from collections.abc import Mapping
+import time
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from typing import Annotated, Any
 from urllib.parse import urlencode
@@ -21,32 +22,101 @@ PINGS = 5
 PING_S = 3.0
 """Timeout, in seconds, for the pings that measure the latency of a new tunnel."""
 
+RESTART_S = 60.0
+"""Time for which `meshd forward` and `meshd proxy` wait for their daemon to restart."""
+
+RETRY_S = 0.25
+"""Interval between attempts to reopen a tunnel after its daemon has stopped."""
+
+Query = Callable[[list[int]], Mapping[str, object]]
+"""Callback that builds a tunnel's query, given the local ports that it has had so far."""
+
 Verbose = Annotated[
     bool, typer.Option("--verbose", "-v", help="Print a line for each connection when it closes.")
 ]
 
 
+Detach = Annotated[
+    bool,
+    typer.Option(
+        "--detach", help="Save the forwards in the daemon, which reopens them at every start."
+    ),
+]
+ListSaved = Annotated[bool, typer.Option("--list", help="List the saved forwards.")]
+Remove = Annotated[
+    bool,
+    typer.Option(
+        "--remove",
+        help="Remove saved forwards and close their connections. [BIND:]PORT[/udp] is enough to "
+        "name one.",
+    ),
+]
+
+
 def forward(
     forwards: Annotated[
-        list[str],
+        list[str] | None,
         typer.Argument(
-            metavar="FORWARD...",
+            metavar="[FORWARD...]",
             help="Ports to forward, each as [BIND:]PORT:NODE[:HOST]:PORT[/udp]. The first PORT "
             "is local (0 picks a free one) and listens on BIND; the second is on HOST, as seen "
             "from NODE. BIND and HOST are localhost unless given.",
         ),
-    ],
+    ] = None,
+    detach: Detach = False,
+    list_saved: ListSaved = False,
+    remove: Remove = False,
     verbose: Verbose = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
     """Forward a local port to a port on another node.
 
-    The other node must first allow access with `meshd expose PORT`. The command runs until Ctrl-C.
+    The other node must first allow access with `meshd expose PORT`. The command runs until Ctrl-C,
+    and reopens its ports if the daemon restarts. With --detach, the daemon keeps the forward.
 
     Example: meshd forward 8080:Tokyo:80 5353:Tokyo:53/udp
     """
-    _follow(home, "forward", {"forwards": "\n".join(forwards)}, verbose, json)
+    from msgspec.structs import replace
+
+    from meshd.streams.exposure import parse_forward
+
+    if detach + list_saved + remove + verbose > 1:
+        raise InputError("usage", "give only one of --detach, --list, --remove and --verbose")
+    if list_saved == bool(forwards):
+        raise InputError("usage", "give either a forward, such as 8080:Tokyo:80, or --list")
+    if not forwards or detach or remove:
+        return _change_saved(_local_client(home), forwards, remove, json)
+
+    def query(ports: list[int]) -> dict[str, str]:
+        rules = [parse_forward(line) for text in forwards for line in text.splitlines() or [text]]
+        rules[: len(ports)] = (
+            replace(rule, local_port=port) for rule, port in zip(rules, ports, strict=False)
+        )
+        return {"forwards": "\n".join(map(str, rules) if ports else forwards)}
+
+    _follow(home, "forward", query, verbose, json)
+
+
+def _change_saved(client: Client, forwards: list[str] | None, remove: bool, json: bool) -> None:
+    """Add or remove the given saved forwards, if any, and print all that the daemon now has."""
+    path = "/v1/tunnels/saved"
+    try:
+        rows = client.post(path, forwards=forwards, remove=remove) if forwards else client.get(path)
+    except MeshError as error:
+        if error.code != "unknown-path":
+            raise
+        message = "this daemon cannot save forwards: restart it with this release"
+        raise MeshError(error.code, message) from None
+    for row in rows:
+        _warn_if_public(row["address"])
+    if json:
+        return print_json(rows)
+    shown = [
+        (row["address"], row["node_name"], row["target"], row["error"] or "listening")
+        for row in rows
+    ]
+    print_table(("ADDRESS", "NODE", "TARGET", "STATE"), shown, "no forward is saved")
 
 
 def proxy(
@@ -74,15 +144,19 @@ def proxy(
 
     Example: meshd proxy --via Tokyo
     """
-    _follow(home, "proxy", {"bind": bind, "port": port, "via": via}, verbose, json)
+
+    def query(ports: list[int]) -> dict[str, object]:
+        return {"bind": bind, "port": ports[0] if ports else port, "via": via}
+
+    _follow(home, "proxy", query, verbose, json)
 
 
-def _follow(home: Any, kind: str, query: Mapping[str, object], verbose: bool, json: bool) -> None:
+def _follow(home: Any, kind: str, query: Query, verbose: bool, json: bool) -> None:
     """Ask the daemon to open a "forward" or "proxy" tunnel, and print its events until Ctrl-C."""
     client = _local_client(home)
     measured = dict[str, dict[str, float]]()
     with suppress(KeyboardInterrupt):
-        for row in client.lines_of(f"/v1/tunnels/{kind}?{urlencode(query)}"):
+        for row in _reports(client, kind, query):
             if row["event"] == "listening" and row["node"] is not None:
                 if row["node"] not in measured:
                     measured[row["node"]] = _round_trip(Client(home, PING_S), row["node"])
@@ -97,7 +171,37 @@ def _follow(home: Any, kind: str, query: Mapping[str, object], verbose: bool, js
                 sent, received = map(format_bytes, (row["sent_bytes"], row["received_bytes"]))
                 ends = f"{row['address']} > {row['node_name']} {row['target']}"
                 print_line(f"{ends}: {sent} sent, {received} received")
-        raise MeshError("daemon-gone", "the daemon has stopped, which closed its tunnels")
+
+
+def _reports(client: Client, kind: str, query: Query) -> Iterator[dict[str, Any]]:
+    """Open a tunnel and yield its reports, reopening it on the same ports if the daemon restarts.
+
+    Raises:
+        MeshError: The tunnel cannot be opened, or cannot be reopened within `RESTART_S`.
+    """
+    ports: list[int] = []
+    deadline = 0.0
+    while True:
+        bound: list[int] = []
+        failure = None
+        try:
+            for row in client.lines_of(f"/v1/tunnels/{kind}?{urlencode(query(ports))}"):
+                if row["event"] == "listening":
+                    bound.append(int(row["address"].rpartition(":")[2]))
+                yield row
+        except MeshError as error:
+            if not (ports or bound):
+                raise
+            failure = error
+        if bound:
+            ports[: len(bound)] = bound
+            deadline = time.monotonic() + RESTART_S
+            print_warning(f"the daemon has stopped; waiting {RESTART_S:g} s for it to restart")
+        elif time.monotonic() >= deadline:
+            if failure is not None and failure.code != "no-daemon":
+                raise failure
+            raise MeshError("daemon-gone", "the daemon has stopped, which closed its tunnels")
+        time.sleep(RETRY_S)
 
 
 def _local_client(home: Any) -> Client:
@@ -138,8 +242,12 @@ def _print_listening(row: dict[str, Any]) -> None:
     elif "software_ms" in row:
         light = row["predicted_rtt_ms"]
         print_status(f"  round trip: {light:.1f} ms predicted, and less here (--emulate-light)")
-    if not row["address"].startswith(("127.", "[::1]")):
-        print_warning(f"{row['address']} is open to other machines, without a password")
+    _warn_if_public(row["address"])
+
+
+def _warn_if_public(address: str) -> None:
+    if not address.startswith(("127.", "[::1]", "localhost:")):
+        print_warning(f"{address} is open to other machines, without a password")
 
 
 def expose(
@@ -152,17 +260,19 @@ def expose(
         ),
     ] = None,
     to: Annotated[
-        str,
+        str | None,
         typer.Option(
             "--to",
             help="Allow only these nodes to connect, comma-separated. Default: every node of the "
             "mesh.",
         ),
-    ] = "",
+    ] = None,
     remove: Annotated[
         bool,
         typer.Option(
-            "--remove", help="Stop exposing the targets. Open connections are not closed."
+            "--remove",
+            help="Stop exposing the targets, or with --to only to those nodes. Open connections "
+            "are not closed.",
         ),
     ] = False,
     home: Home = None,
@@ -177,14 +287,30 @@ def expose(
     Example: meshd expose 80 5201 5201/udp --to London
     """
     client = _local_client(home)
-    path = "/v1/tunnels/exposed"
     if targets:
-        rows = client.post(path, targets=targets, nodes=split_names(to), remove=remove)
+        rows = _change_exposed(client, targets, to, remove)
     elif to or remove:
         raise InputError("usage", "--to and --remove need a target, as in: meshd expose 8080")
     else:
-        rows = client.get(path)
+        rows = client.get("/v1/tunnels/exposed")
     if json:
         return print_json(rows)
     shown = [(row["target"], ", ".join(row["nodes"]) or "every node of the mesh") for row in rows]
     print_table(("TARGET", "TO"), shown, "nothing is exposed")
+
+
+def _change_exposed(client: Client, targets: list[str], to: str | None, remove: bool) -> Any:
+    """Change the allowlist and return it, warning if a new rule replaces one for other nodes."""
+    path = "/v1/tunnels/exposed"
+    nodes = split_names(to or "")
+    if remove and to is not None and not nodes:
+        raise InputError("usage", "--to names no node; leave it out to remove access for all nodes")
+    before = [] if remove else client.get(path)
+    rows = client.post(path, targets=targets, nodes=nodes, remove=remove)
+    for old in before:
+        after = [row["nodes"] for row in rows if row["target"] == old["target"]]
+        lost = [node for node in old["nodes"] if all(each and node not in each for each in after)]
+        if lost:
+            names = ", ".join(lost)
+            print_warning(f"the rule for {old['target']} no longer names {names}: --to replaces it")
+    return rows

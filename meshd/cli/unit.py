@@ -36,6 +36,7 @@ RestartSec=2
 TimeoutStartSec=120
 TimeoutStopSec=30
 KillMode=mixed
+OOMPolicy=continue
 UMask=0077
 NoNewPrivileges=yes
 ProtectSystem=strict

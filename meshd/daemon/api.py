@@ -402,6 +402,18 @@ OPERATIONS = (
         TunnelsApi.expose,
     ),
     Operation(
+        "GET",
+        "/v1/tunnels/saved",
+        "List the port forwards that survive a restart (control socket only)",
+        TunnelsApi.saved,
+    ),
+    Operation(
+        "POST",
+        "/v1/tunnels/saved",
+        "Add or remove port forwards that survive a restart (control socket only)",
+        TunnelsApi.save,
+    ),
+    Operation(
         "POST",
         "/v1/tunnels/forward",
         "Forward local ports to other nodes until this request ends (control socket only)",

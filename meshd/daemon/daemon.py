@@ -372,6 +372,7 @@ class Daemon:
                     task_status.started()
                     await self._stop.wait()
                 watchers.cancel_scope.cancel()  # a clock step must not restart a draining daemon
+            api.applications.close_tunnels()
             await api.shutdown.leave()
             nursery.cancel_scope.cancel()
 

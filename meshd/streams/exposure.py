@@ -11,8 +11,9 @@ from collections.abc import Iterable
 from typing import Literal, TypeAlias
 
 import msgspec
+from msgspec.structs import replace
 
-from protocols.errors import InputError
+from protocols.errors import InputError, NotFound
 from protocols.types import NodeId
 
 Transport: TypeAlias = Literal["tcp", "udp"]
@@ -45,8 +46,15 @@ class Exposure(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         ports = "-".join(map(str, dict.fromkeys((self.first_port, self.last_port))))
-        host = f"[{self.host}]" if ":" in self.host else self.host
-        return f"{host}:{ports}/{self.transport}"
+        return f"{_bracketed(self.host)}:{ports}/{self.transport}"
+
+    def overlaps(self, other: Exposure) -> bool:
+        """Return whether two rules have a port and a node in common, on whatever hosts."""
+        return (
+            self.transport == other.transport
+            and max(self.first_port, other.first_port) <= min(self.last_port, other.last_port)
+            and (not self.nodes or not other.nodes or not set(self.nodes).isdisjoint(other.nodes))
+        )
 
     def may_admit(self, host: str) -> bool:
         """Return whether this rule could allow `host`, judging by the name before it is resolved.
@@ -83,6 +91,75 @@ def exposures_for(
     ]
 
 
+def with_rules(rules: Iterable[Exposure], added: Iterable[Exposure]) -> list[Exposure]:
+    """Return an allowlist with more rules, each of which replaces those for the same target."""
+    given = {str(each): each for each in added}
+    return [*(each for each in rules if str(each) not in given), *given.values()]
+
+
+def without_rules(rules: list[Exposure], removed: list[Exposure]) -> list[Exposure]:
+    """Return an allowlist that has lost exactly the given ports, for the given nodes.
+
+    A range of ports is split if necessary. A removal without nodes applies to every node.
+
+    Raises:
+        NotFound: "not-exposed" if a target is not exposed, or not to one of its nodes.
+        InputError: "exposed-to-all" if nodes are to be removed from a rule for every node.
+    """
+    for removal in removed:
+        groups: list[tuple[NodeId, ...]] = [(node,) for node in removal.nodes]
+        for nodes in groups or [removal.nodes]:
+            if not any(_is_affected(rule, replace(removal, nodes=nodes)) for rule in rules):
+                whom = " to every node that you named" if nodes else ""
+                known = ", ".join(map(str, rules)) or "none"
+                message = f"{removal} is not exposed{whom}; exposed targets: {known}"
+                raise NotFound("not-exposed", message)
+    for removal in removed:
+        rules = [part for rule in rules for part in _subtract(rule, removal)]
+    return list(dict.fromkeys(rules))
+
+
+def wider_rule(rules: Iterable[Exposure], removed: Exposure) -> Exposure | None:
+    """Return a rule for a network that still allows a removed address or network, or None."""
+    host = "127.0.0.1" if removed.host == LOCALHOST else removed.host
+    if not _is_network(host):
+        return None
+    network = ipaddress.ip_network(host, strict=False)
+    ends = str(network.network_address), str(network.broadcast_address)
+    covering = (rule for rule in rules if all(rule.admits(end, end) for end in ends))
+    return next((rule for rule in covering if rule.overlaps(removed)), None)
+
+
+def _is_affected(rule: Exposure, removal: Exposure) -> bool:
+    """Return whether a removal names some of a rule, however the two spell their host."""
+    return rule.overlaps(removal) and not _spellings(rule.host).isdisjoint(_spellings(removal.host))
+
+
+def _spellings(host: str) -> set[str]:
+    """Return the canonical forms of a host: its networks if they are known, or else its name."""
+    if host == LOCALHOST:
+        return {"127.0.0.1/32", "::1/128"}
+    return {str(ipaddress.ip_network(host, strict=False)) if _is_network(host) else host}
+
+
+def _subtract(rule: Exposure, removal: Exposure) -> list[Exposure]:
+    """Return the parts of a rule that a removal leaves."""
+    if not _is_affected(rule, removal):
+        return [rule]
+    if removal.nodes and not rule.nodes:
+        message = (
+            f"{rule} is exposed to every node, so single nodes cannot be removed; "
+            f"name those that keep access with: meshd expose {rule} --to NODE,NODE"
+        )
+        raise InputError("exposed-to-all", message)
+    first = max(rule.first_port, removal.first_port)
+    last = min(rule.last_port, removal.last_port)
+    parts = [replace(rule, last_port=first - 1), replace(rule, first_port=last + 1)]
+    if removal.nodes and (nodes := tuple(n for n in rule.nodes if n not in removal.nodes)):
+        parts.insert(1, replace(rule, first_port=first, last_port=last, nodes=nodes))
+    return [part for part in parts if part.first_port <= part.last_port]
+
+
 def parse_exposure(text: str) -> Exposure:
     """Parse an argument of `meshd expose`, which has the form `[HOST:]PORT[-PORT][/udp]`.
 
@@ -112,6 +189,30 @@ class Forward(msgspec.Struct, frozen=True):
     """The destination host, which is resolved on `node`."""
     port: int
     transport: Transport
+
+    @property
+    def address(self) -> str:
+        """The local end, as `BIND:PORT`."""
+        return f"{_bracketed(self.bind)}:{self.local_port}"
+
+    def __str__(self) -> str:
+        remote = f"{_bracketed(self.node)}:{_bracketed(self.host)}:{self.port}"
+        return f"[{self.bind}]:{self.local_port}:{remote}/{self.transport}"
+
+
+def parse_listener(text: str) -> tuple[str, int, Transport] | None:
+    """Parse the local end of a forward, `[BIND:]PORT[/udp]`, or return None for a longer text.
+
+    Returns:
+        The address, which is empty if none is given, the port and the transport.
+
+    Raises:
+        InputError: "bad-port" if the port is not a valid number.
+    """
+    fields, transport = _split(text)
+    if len(fields) > 2:
+        return None
+    return "".join(fields[:-1]), _port(fields[-1], text), transport
 
 
 def parse_forward(text: str) -> Forward:
@@ -144,6 +245,10 @@ def _port(field: str, text: str, least: int = 1) -> int:
         message = f"{field!r} in {text!r} is not a port; use a number from 1 to 65535"
         raise InputError("bad-port", message)
     return int(field)
+
+
+def _bracketed(host: str) -> str:
+    return f"[{host}]" if ":" in host else host
 
 
 def _is_network(host: str) -> bool:

@@ -274,6 +274,23 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "stream-closed": ("The other end closed the stream.", "Reconnect."),
         "streams-full": ("Too many connections are open.", "Close some of them."),
+        "node-stopped": (
+            "The daemon at one end of the tunnel was stopped.",
+            "Reconnect when it is running again.",
+        ),
+        "exposed-to-all": (
+            "A single node cannot be removed from a target that is exposed to every node.",
+            "Expose the target again, and list the nodes that keep access with `--to`.",
+        ),
+        "still-exposed": (
+            "The target's own rule was removed, but the rule for a network includes the target.",
+            "Remove that rule too, or replace it with smaller networks.",
+        ),
+        "unknown-forward": (
+            "No saved forward matches.",
+            "See `meshd forward --list`. Stop a forward that runs in a terminal with Ctrl-C.",
+        ),
+        "forwards-full": ("Too many forwards are saved.", "Remove some, or use `meshd proxy`."),
         "exposures-full": (
             "Too many targets are exposed.",
             "Combine them into port ranges or networks.",

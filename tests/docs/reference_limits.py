@@ -173,6 +173,7 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit(
             "connections with one peer", "meshd.adapters:TransportLimits.connections_per_node_max"
         ),
+        Limit("libp2p ping streams that keep a connection open", "meshd.adapters.libp2p:PINGS_MAX"),
         Limit("libp2p streams with one peer", "meshd.adapters:STREAMS_PER_PEER_MAX"),
         Limit("unread data received from one peer", "meshd.adapters:UNREAD_PER_PEER_MAX", "bytes"),
         Limit(
@@ -316,8 +317,16 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         ),
     ),
     "Tunnels": (
-        Limit("streams on one daemon", "meshd.daemon:STREAMS_MAX", "", "streams-full"),
-        Limit("streams with one other node", "meshd.daemon:FROM_ONE_MAX", "", "streams-full"),
+        Limit(
+            "streams of one service on one daemon", "meshd.daemon:STREAMS_MAX", "", "streams-full"
+        ),
+        Limit(
+            "streams of one service with one node", "meshd.daemon:FROM_ONE_MAX", "", "streams-full"
+        ),
+        Limit(
+            "UDP senders to one node before an old one is evicted", "meshd.daemon:UDP_SENDERS_MAX"
+        ),
+        Limit("saved forwards", "meshd.daemon:FORWARDS_MAX", "", "forwards-full"),
         Limit("unread data in one stream (the receive window)", "protocols:WINDOW_BYTES", "bytes"),
         Limit(
             "time without a response before a stream fails",

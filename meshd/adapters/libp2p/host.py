@@ -16,6 +16,7 @@ from libp2p.abc import IHost, IListener, INetStream, IRawConnection, ITransport
 from libp2p.crypto.ed25519 import create_new_key_pair
 from libp2p.crypto.x25519 import create_new_key_pair as create_new_x25519_key_pair
 from libp2p.custom_types import THandler, TProtocol
+from libp2p.identity.identify import identify
 from libp2p.identity.identify_push.identify_push import ID_PUSH
 from libp2p.io.trio import TrioTCPStream
 from libp2p.network.config import ConnectionConfig, RetryConfig
@@ -31,6 +32,7 @@ from multiaddr import Multiaddr
 from meshd.adapters.address import multiaddr_of
 from meshd.adapters.identity import Identity
 from meshd.adapters.libp2p.secure_socket import BufferedSocket, EagerLock, NoiseConnection
+from meshd.distribution import installed_version
 
 if TYPE_CHECKING:
     # py-libp2p installs trio-typing, whose stubs hide trio's own `TaskStatus`.
@@ -198,6 +200,7 @@ def build_host(
     if not os.environ.get("LIBP2P_DEBUG"):
         # The library logs each refused dial as an error, but meshd reports those as events.
         logging.getLogger("libp2p").setLevel(logging.CRITICAL)
+    identify.AGENT_VERSION = f"meshd/{installed_version()}"  # The library has no option for this.
     keys = create_new_key_pair(identity.seed())
     host = new_host(
         key_pair=keys,

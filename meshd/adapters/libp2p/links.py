@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 import trio
 from libp2p.abc import IHost, INetStream, ITransport
 from libp2p.custom_types import TProtocol
+from libp2p.host import ping
 from multiaddr import Multiaddr
 
 from meshd.adapters.address import multiaddr_of
@@ -41,6 +42,12 @@ if TYPE_CHECKING:
     # py-libp2p installs trio-typing, whose stubs hide trio's own `TaskStatus`.
     from trio_typing import TaskStatus
 
+
+PINGS_MAX = 16
+"""Maximum number of libp2p ping streams that keep their connections open.
+
+Further pings are answered too, but only until their connection is closed as idle.
+"""
 
 HANDSHAKE_LIGHT_TIMES = 15
 """Number of one-way light delays until the dialled node has its link, as measured in tests/parity.
@@ -151,6 +158,7 @@ class Libp2pLinks:
         self._links: dict[LinkId, _Link] = {}
         self._uses = ConnectionUses()
         self._dials = 0
+        self._pings = 0
         self._dial_limiter = trio.CapacityLimiter(self.limits.dials_at_once_max)
         self._last_link = 0
 
@@ -249,6 +257,7 @@ class Libp2pLinks:
             negotiate_s=limits.negotiate_s,
         )
         host.set_stream_handler(TProtocol(PROTOCOL), self._accept)
+        host.set_stream_handler(ping.ID, self._answer_pings)
         for protocol in self._requests.protocols if self._requests is not None else ():
             host.set_stream_handler(TProtocol(protocol), partial(self._answer, protocol))
         host.get_network().register_notifee(ConnectionLimiter(limits.connections_per_node_max))
@@ -423,6 +432,17 @@ class Libp2pLinks:
             await self._requests.answer(protocol, peer, Libp2pStream(raw, connection))
         with trio.move_on_after(self.limits.link.close_seconds_max):
             await raw.reset()  # no effect if the client has ended its side, too
+
+    async def _answer_pings(self, raw: INetStream) -> None:
+        """Echo libp2p pings until the peer ends the stream or is silent for 10 s."""
+        if self._pings >= PINGS_MAX:
+            return await ping.handle_ping(raw)
+        self._pings += 1
+        try:
+            with self._uses.during(raw.swarm_conn):  # type: ignore[attr-defined]
+                await ping.handle_ping(raw)
+        finally:
+            self._pings -= 1
 
     def _has_room(self, node: NodeId) -> bool:
         limits = self.limits

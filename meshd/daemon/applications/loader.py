@@ -13,10 +13,14 @@ from meshd.daemon.model_names import MODELS_FILE
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
 
+    from meshd.daemon.applications.saved_forwards import SavedForwards
     from meshd.daemon.applications.serving import Serving
     from meshd.daemon.applications.streams import MeshStream, MeshStreams
     from meshd.daemon.applications.tunnel_exit import TunnelExit
     from protocols.stream import Target
+
+FORWARDS_FILE = "forwards.json"
+"""Name of the file in the daemon's home that stores the forwards of `meshd forward --detach`."""
 
 
 class Applications:
@@ -39,6 +43,8 @@ class Applications:
             self._context.driver.on_stream = lambda payload: self.streams.on_payload(payload)
             if (self._context.home / MODELS_FILE).exists():
                 _ = self.serving  # Restart the controllers of the saved models.
+            if (self._context.home / FORWARDS_FILE).exists():
+                _ = self.saved_forwards  # Listen on their ports again.
             task_status.started()
             try:
                 await trio.sleep_forever()
@@ -54,7 +60,23 @@ class Applications:
     def streams(self) -> MeshStreams:
         from meshd.daemon.applications.streams import MeshStreams
 
-        return MeshStreams(self._context, self.nursery, self._accept)
+        streams = MeshStreams(self._context, self.nursery, self._accept)
+        self.nursery.start_soon(streams.watch_departures)
+        return streams
+
+    def close_tunnels(self) -> None:
+        """Reset all tunnels, so that programs at both ends learn that this daemon is stopping."""
+        if "streams" in vars(self):
+            self.streams.close_tunnels()
+
+    @cached_property
+    def saved_forwards(self) -> SavedForwards:
+        from meshd.daemon.applications.saved_forwards import SavedForwards
+
+        path = self._context.home / FORWARDS_FILE
+        saved_forwards = SavedForwards(self._context, path, self.streams, self.nursery)
+        saved_forwards.restore()
+        return saved_forwards
 
     @cached_property
     def tunnel_exit(self) -> TunnelExit:

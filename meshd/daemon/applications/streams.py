@@ -7,13 +7,13 @@ from __future__ import annotations
 
 import math
 import secrets
-from collections import OrderedDict, deque
+from collections import Counter, OrderedDict, deque
 from collections.abc import Awaitable, Callable, Iterable
 
 import trio
 from msgspec.structs import replace
 
-from meshd.core import PayloadArrived, PayloadLost, PayloadOffered
+from meshd.core import Note, PayloadArrived, PayloadLost, PayloadOffered
 from meshd.core.refusals import refusal
 from meshd.daemon.context import DaemonContext
 from meshd.forwarding.batching import SMALL_BYTES
@@ -35,10 +35,19 @@ from protocols.stream import (
 from protocols.types import SECOND, Instant, NodeId
 
 STREAMS_MAX = 1_024
-"""Maximum number of open streams on one daemon."""
+"""Maximum number of open streams of each service (TCP, UDP, model serving) on one daemon."""
 
 FROM_ONE_MAX = 256
-"""Maximum number of open streams between this daemon and any one other node."""
+"""Maximum number of open streams of each service between this daemon and any one other node."""
+
+UDP_SENDERS_MAX = 224
+"""Number of UDP streams with one node at which opening another evicts an old one.
+
+Release 0.2.0 counts all services towards `FROM_ONE_MAX`, so this leaves room for TCP there.
+"""
+
+TUNNELS = ("tcp", "udp")
+"""The services whose streams are tunnels."""
 
 ENDED_MAX = 4_096
 """Number of closed streams remembered as tombstones, so that a late packet cannot reopen one."""
@@ -76,8 +85,14 @@ class MeshStream:
     After the stream has been reset, its async methods raise the `MeshError` that caused the reset.
     """
 
-    def __init__(self, streams: MeshStreams, node: NodeId, connection: Connection) -> None:
+    def __init__(
+        self, streams: MeshStreams, node: NodeId, connection: Connection, target: Target
+    ) -> None:
         self.node = node
+        self.target = target
+        """The service that the stream's opener asked for."""
+        self.used_at = trio.current_time()
+        """Time of the latest datagram in either direction, or else of the opening."""
         self.connection = connection
         self.error: MeshError | None = None
         """The error with which the stream was reset, or None if it has not been reset."""
@@ -110,6 +125,7 @@ class MeshStream:
         The datagram is dropped if this node's packet queue is congested, unless `always` is true.
         """
         if self.error is None and (always or self._streams.has_room()):
+            self.used_at = trio.current_time()
             connection = self.connection
             self._streams.send(self.node, Datagram(connection.stream, data, connection.target))
 
@@ -130,8 +146,13 @@ class MeshStream:
 
     def on_datagram(self, data: bytes) -> None:
         self.connection.on_heard(real_now())
+        self.used_at = trio.current_time()
         self._datagrams.append(data)
         self._changed.unpark_all()
+
+    async def wait_acknowledged(self) -> None:
+        """Wait until the peer has acknowledged everything that has been written."""
+        await self._wait(lambda: not (self.connection.unsent_bytes or self.connection.flight_bytes))
 
     async def wait_closed(self) -> None:
         await self._wait(lambda: self.connection.is_closed)
@@ -202,7 +223,8 @@ class MeshStreams:
         self._accept = accept
         self._ids = PacketIds(context.me, "x")
         self._streams: dict[NodeId, dict[int, MeshStream]] = {}
-        self._count = 0
+        self._stopping: MeshError | None = None
+        """The error with which tunnels are refused once the daemon is stopping."""
         self._ended: OrderedDict[tuple[NodeId, int], Reset] = OrderedDict()
         self._avoided: dict[NodeId, tuple[float, Links]] = {}
 
@@ -215,9 +237,36 @@ class MeshStreams:
                 does not support streams.
         """
         self.check_node(node)
-        if (error := self._limit_error(node)) is not None:
+        if (error := self._make_room(node, target, UDP_SENDERS_MAX)) is not None:
             raise error
-        return self._add(node, Connection(secrets.randbits(62), target, real_now()))
+        return self._add(node, Connection(secrets.randbits(62), target, real_now()), target)
+
+    def close_tunnels(self) -> None:
+        """Reset every tunnel and refuse new ones, because this daemon is stopping."""
+        self._stopping = self._stopped(self._context.me)
+        for node in self._streams:
+            for stream in self._open_streams(TUNNELS, node):
+                stream.reset(self._stopping)
+
+    async def watch_departures(self) -> None:
+        """Reset the tunnels to each node that leaves the mesh, until cancelled.
+
+        The node resets them itself, but those packets may be lost, and release 0.2.0 sends none.
+        Tunnels to a node that is declared dead stay open, since it may only be cut off.
+        """
+        with self._context.driver.subscribe(
+            lambda each: isinstance(each, Note) and each.code == "node-left"
+        ) as departures:
+            while True:
+                await departures.next()
+                for node in self._streams:
+                    if self._context.node.membership.verdict(node) == "left":
+                        for stream in self._open_streams(TUNNELS, node):
+                            stream.reset(self._stopped(node), notify_peer=False)
+
+    def _stopped(self, node: NodeId) -> MeshError:
+        name = self._context.names.name_of(node)
+        return MeshError("node-stopped", f"the daemon of {name} was stopped")
 
     def check_node(self, node: NodeId) -> None:
         """Raise `MeshError` "node-too-old" if a node is known not to support streams."""
@@ -316,13 +365,14 @@ class MeshStreams:
         final_reset = self._ended.get((node, first.stream))
         if final_reset is None and first.target is None:
             final_reset = Reset(first.stream, "stream-closed", "the other daemon has restarted")
-        if final_reset is None and (error := self._limit_error(node)) is not None:
-            final_reset = Reset(first.stream, error.code, error.message)
+        if final_reset is None and first.target is not None:
+            error = self._make_room(node, first.target, FROM_ONE_MAX)
+            final_reset = None if error is None else Reset(first.stream, error.code, error.message)
         if final_reset is not None:
             self.send(node, final_reset)
             return None
         assert first.target is not None
-        stream = self._add(node, Connection(first.stream, None, real_now()))
+        stream = self._add(node, Connection(first.stream, None, real_now()), first.target)
         self._nursery.start_soon(self._serve, stream, first.target)
         return stream
 
@@ -344,19 +394,38 @@ class MeshStreams:
                 if stream.connection.target is not None:
                     stream.reset(MeshError("no-route", message), notify_peer=False)
 
-    def _limit_error(self, node: NodeId) -> MeshError | None:
-        """Return the "streams-full" error if no further stream with a node is allowed,
-        else None.
-        """
-        if self._count < STREAMS_MAX and len(self._streams.get(node, ())) < FROM_ONE_MAX:
-            return None
-        message = f"a daemon has at most {STREAMS_MAX:,} streams, and {FROM_ONE_MAX} with one node"
-        return MeshError("streams-full", message)
+    def _make_room(self, node: NodeId, target: Target, senders_max: int) -> MeshError | None:
+        """Return None if a new stream with a node may open, or else the error that refuses it.
 
-    def _add(self, node: NodeId, connection: Connection) -> MeshStream:
-        stream = MeshStream(self, node, connection)
+        Each service has its own limits, so that none can starve another. UDP senders never close
+        their streams, so at a limit an old UDP stream is evicted instead, as in a NAT.
+
+        Args:
+            node: The node at the other end.
+            target: The service of the new stream.
+            senders_max: The number of UDP streams with `node` at which one is evicted.
+        """
+        service = target.service
+        if self._stopping is not None and service in TUNNELS:
+            return self._stopping
+        rivals = self._open_streams((service,), node)
+        if len(rivals) < (senders_max if service == "udp" else FROM_ONE_MAX):
+            rivals = [s for each in self._streams for s in self._open_streams((service,), each)]
+            if len(rivals) < STREAMS_MAX:
+                return None
+        if service == "udp":
+            _evict(rivals)
+            return None
+        limits = f"{STREAMS_MAX:,} {service} streams, and {FROM_ONE_MAX} with one node"
+        return MeshError("streams-full", f"a daemon has at most {limits}")
+
+    def _open_streams(self, services: tuple[str, ...], node: NodeId) -> list[MeshStream]:
+        streams = self._streams.get(node, {}).values()
+        return [each for each in streams if each.error is None and each.target.service in services]
+
+    def _add(self, node: NodeId, connection: Connection, target: Target) -> MeshStream:
+        stream = MeshStream(self, node, connection, target)
         self._streams.setdefault(node, {})[connection.stream] = stream
-        self._count += 1
         self._nursery.start_soon(self._run_stream, stream)
         return stream
 
@@ -366,9 +435,15 @@ class MeshStreams:
         node = stream.node
         number = stream.connection.stream
         del self._streams[node][number]
-        self._count -= 1
         if not self._streams[node]:
             del self._streams[node]
         self._ended[node, number] = stream.final_reset()
         if len(self._ended) > ENDED_MAX:
             self._ended.popitem(last=False)
+
+
+def _evict(streams: list[MeshStream]) -> None:
+    """Reset the least recently used stream of the node and target that have the most streams."""
+    counts = Counter((each.node, each.target) for each in streams)
+    victim = min(streams, key=lambda each: (-counts[each.node, each.target], each.used_at))
+    victim.reset(MeshError("stream-closed", "a newer UDP sender needed its place"))

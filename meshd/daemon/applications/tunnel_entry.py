@@ -12,9 +12,9 @@ from typing import Any
 import trio
 
 from meshd.api.serving_schema import TunnelReport
+from meshd.daemon.applications.splice import reset_on_close, splice
 from meshd.daemon.applications.streams import MeshStream, MeshStreams
 from meshd.daemon.applications.tasks import task_group
-from meshd.daemon.applications.tunnel_exit import splice
 from meshd.daemon.context import DaemonContext
 from meshd.streams.exposure import LOCALHOST, Forward
 from protocols.errors import MeshError
@@ -57,14 +57,18 @@ class TunnelEntry:
         self._sockets = ExitStack()
         self._listeners: list[Callable[[], Awaitable[None]]] = []
 
-    def add_forward(self, forward: Forward) -> TunnelReport:
+    def add_forward(self, forward: Forward, node: NodeId | None = None) -> TunnelReport:
         """Bind the local port of a forwarding rule, and return a report with the bound address.
+
+        Args:
+            forward: The rule.
+            node: The id of the rule's node, or None to look it up by name.
 
         Raises:
             MeshError: "cannot-listen" if the port cannot be bound, "node-too-old" if the remote
                 node lacks streams, or the lookup error if the node's name cannot be resolved.
         """
-        node = self._names.find(forward.node)
+        node = node or self._names.find(forward.node)
         self._streams.check_node(node)
         target = Target(forward.transport, forward.host, forward.port)
         listener = self._listen(forward.bind, forward.local_port, forward.transport)
@@ -143,6 +147,7 @@ class TunnelEntry:
 
         Data is sent without waiting for the remote node to connect, which saves a round trip.
         """
+        reset_on_close(local)
         try:
             stream = self._streams.open(node, target)
             await self._carry(local, stream, address, target, is_connected=False)
@@ -223,7 +228,7 @@ class TunnelEntry:
         """Relay UDP datagrams between a local port and a remote target until cancelled.
 
         As in a NAT, each local sender gets its own stream, and so its own source port at the far
-        end.
+        end. A sender whose stream was evicted gets a new one with its next datagram.
         """
         senders: dict[Any, tuple[MeshStream, trio.CancelScope]] = {}
 
@@ -236,22 +241,29 @@ class TunnelEntry:
                         with suppress(OSError):
                             await listener.sendto(data, address)
             except MeshError as error:
-                self._on_failed(address, node, target, error)
-                await trio.sleep(1.0)  # Report once a second, not once per datagram.
+                if not _has_ended(stream):
+                    self._on_failed(address, node, target, error)
+                    await trio.sleep(1.0)  # Report once a second, not once per datagram.
             finally:
                 stream.reset(_ended())
-                del senders[address]
+                if senders.get(address) == (stream, idle):
+                    del senders[address]
 
         async with task_group() as tasks:
             while True:
                 with suppress(OSError, MeshError):  # UDP is unreliable, so drop the datagram.
                     data, address = await listener.recvfrom(DATAGRAM_BYTES_MAX)
-                    if address not in senders:
+                    if address not in senders or _has_ended(senders[address][0]):
                         senders[address] = self._streams.open(node, target), trio.CancelScope()
                         tasks.start_soon(answer, address, *senders[address])
                     stream, idle = senders[address]
                     idle.deadline = trio.current_time() + UDP_IDLE_S
                     stream.send_datagram(data)
+
+
+def _has_ended(stream: MeshStream) -> bool:
+    """Return whether a stream was closed for a reason that need not affect a new stream."""
+    return stream.error is not None and stream.error.code == "stream-closed"
 
 
 def _ended() -> MeshError:

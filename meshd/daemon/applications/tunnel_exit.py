@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -12,12 +11,13 @@ import trio
 
 from meshd.adapters.atomic_file import write_atomically
 from meshd.core import Note
+from meshd.daemon.applications.splice import CONNECTED, splice
 from meshd.daemon.applications.streams import MeshStream
 from meshd.daemon.applications.tasks import task_group
 from meshd.daemon.context import DaemonContext
 from meshd.streams.exposure import LOCALHOST, Exposure, exposures_for
 from protocols.errors import MALFORMED, MeshError
-from protocols.stream import DATAGRAM_BYTES_MAX, SEGMENT_BYTES_MAX, Target
+from protocols.stream import DATAGRAM_BYTES_MAX, Target
 
 FILE = "exposed.json"
 """Name of the file in the daemon's home that stores the allowlist of `meshd expose`."""
@@ -27,12 +27,6 @@ EXPOSURES_MAX = 256
 
 CONNECT_S = 10.0
 """Timeout for resolving a tunnel's target host and connecting to it."""
-
-CONNECTED = b"\x00"
-"""The byte that the remote end of a tunnel sends first, to confirm that it reached the target."""
-
-_BROKEN = (trio.BrokenResourceError, trio.ClosedResourceError)
-"""The exceptions that trio raises when a local socket has been reset or closed."""
 
 
 class TunnelExit:
@@ -56,17 +50,12 @@ class TunnelExit:
             message = f"{self._path} cannot be read, so nothing is exposed: {error}"
             self._context.driver.report(Note("unreadable-file", {"message": message}))
 
-    def change(self, exposures: Iterable[Exposure], *, wanted: bool) -> None:
-        """Add rules to the allowlist, or remove them if `wanted` is false, and save the result.
-
-        A rule replaces an existing one for the same target. Open tunnels are not affected.
+    def save(self, after: list[Exposure]) -> None:
+        """Replace the allowlist and save it. Open tunnels are not affected.
 
         Raises:
             MeshError: "exposures-full" if there would be too many rules, or "unwritable-file".
         """
-        given = {str(each): each for each in exposures}
-        after = [each for each in self.exposures if str(each) not in given]
-        after += given.values() if wanted else ()
         if len(after) > EXPOSURES_MAX:
             message = f"a daemon exposes at most {EXPOSURES_MAX} targets; use ranges of ports"
             raise MeshError("exposures-full", message)
@@ -142,66 +131,6 @@ async def _connected(family: int, kind: int, address: Any) -> trio.socket.Socket
         opened.close()
         raise
     return opened
-
-
-async def splice(
-    local: trio.SocketStream, stream: MeshStream, *, is_connected: bool = True
-) -> tuple[int, int]:
-    """Copy data in both directions between a TCP socket and a mesh stream until both have ended.
-
-    Args:
-        local: The TCP connection on this machine.
-        stream: The stream to the other end of the tunnel.
-        is_connected: False if the `CONNECTED` byte has yet to arrive and must be skipped.
-
-    Returns:
-        The numbers of bytes sent into the mesh and received from it.
-
-    Raises:
-        MeshError: If the stream fails with any code other than "stream-closed".
-    """
-    counts = [0, 0]
-
-    async def outward() -> None:
-        while data := await local.receive_some(SEGMENT_BYTES_MAX):
-            counts[0] += len(data)
-            await stream.send_all(bytes(data))
-        stream.send_eof()
-
-    async def inward() -> None:
-        skipped = 0 if is_connected else len(CONNECTED)
-        while data := await stream.receive_some():
-            counts[1] += len(data) - skipped
-            await local.send_all(data[skipped:])
-            skipped = 0
-        await local.send_eof()
-
-    async def guarded(copy: Any) -> None:
-        try:
-            await copy()
-        except _BROKEN:
-            raise MeshError("stream-closed", "the program reset its connection") from None
-
-    try:
-        async with task_group() as tasks:
-            tasks.start_soon(guarded, outward)
-            tasks.start_soon(guarded, inward)
-        await stream.wait_closed()
-    except MeshError as error:
-        if error.code != "stream-closed" or not stream.connection.is_at_eof:
-            _abort(local)
-        if error.code != "stream-closed":
-            raise
-        stream.reset(error)
-    return counts[0], counts[1]
-
-
-def _abort(local: trio.SocketStream) -> None:
-    """Make closing the socket send a TCP reset, so that truncated data is not mistaken for
-    complete.
-    """
-    with suppress(OSError):
-        local.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, (1).to_bytes(4, "little") + bytes(4))
 
 
 async def _relay_datagrams(connected: trio.socket.SocketType, stream: MeshStream) -> None:

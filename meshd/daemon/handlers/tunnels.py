@@ -16,11 +16,13 @@ from meshd.api.serving_schema import (
     ExposeRequest,
     ForwardRequest,
     ProxyRequest,
+    SavedForward,
+    SaveForwardsRequest,
     TunnelReport,
 )
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
-from protocols.errors import MeshError, NotFound
+from protocols.errors import MeshError
 
 if TYPE_CHECKING:
     from meshd.daemon.applications.tunnel_entry import TunnelEntry
@@ -55,19 +57,40 @@ class TunnelsApi:
         """Expose targets to other nodes, or withdraw them, and return the new list of targets.
 
         Raises:
-            InputError: "bad-port" if a target is malformed.
+            InputError: "bad-port" if a target is malformed, or "exposed-to-all".
             NotFound: "not-exposed" if a target to withdraw is not exposed, or "unknown-node".
+            MeshError: "still-exposed", after the change, if a network includes a withdrawn target.
         """
-        from meshd.streams.exposure import parse_exposure
+        from meshd.streams.exposure import parse_exposure, wider_rule, with_rules, without_rules
 
-        nodes = tuple(map(self._context.names.find, request.nodes))
-        exposures = [replace(parse_exposure(text), nodes=nodes) for text in request.targets]
-        known = [row.target for row in self.exposed()]
-        if request.remove and (missing := [e for e in exposures if str(e) not in known]):
-            message = f"{missing[0]} is not exposed; exposed targets: {', '.join(known) or 'none'}"
-            raise NotFound("not-exposed", message)
-        self._applications.tunnel_exit.change(exposures, wanted=not request.remove)
+        tunnel_exit = self._applications.tunnel_exit
+        listed = {node for rule in tunnel_exit.exposures for node in rule.nodes}
+        nodes = tuple(self._context.names.find(name, listed) for name in request.nodes)
+        given = [replace(parse_exposure(text), nodes=nodes) for text in request.targets]
+        change = without_rules if request.remove else with_rules
+        tunnel_exit.save(change(tunnel_exit.exposures, given))
+        for removed in given if request.remove else ():
+            if (rule := wider_rule(tunnel_exit.exposures, removed)) is not None:
+                message = f"the rule for {removed} is removed, but {rule} still allows access to it"
+                raise MeshError("still-exposed", message)
         return self.exposed()
+
+    def saved(self) -> list[SavedForward]:
+        """List the port forwards that the daemon reopens at every start."""
+        return self._applications.saved_forwards.view()
+
+    async def save(self, request: SaveForwardsRequest) -> list[SavedForward]:
+        """Add or remove saved port forwards, and return the new list.
+
+        Raises:
+            MeshError: "bad-port", "cannot-listen", "forwards-full", "unknown-forward" or
+                "unknown-node". Nothing has changed then.
+        """
+        if request.remove:
+            await self._applications.saved_forwards.remove(request.forwards)
+        else:
+            self._applications.saved_forwards.add(request.forwards)
+        return self.saved()
 
     def forward(self, request: ForwardRequest) -> AsyncIterator[TunnelReport]:
         """Forward local ports to other nodes and stream reports, until the client disconnects.
