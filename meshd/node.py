@@ -32,6 +32,7 @@ from meshd.core import (
     FrameReceived,
     JobCancelled,
     JobForgotten,
+    JobRetried,
     JobSubmitted,
     Leaving,
     LetterPosted,
@@ -320,6 +321,7 @@ class Node:
         """Return the subscribers to the events of jobs, services and running shards."""
         return {
             **dict.fromkeys((JobSubmitted, JobCancelled, JobForgotten), (self.scheduler,)),
+            JobRetried: (self.scheduler,),
             **dict.fromkeys((ServiceWanted, ServiceRequested, ServiceEnded), (self.services,)),
             ReportJob: (self.services,),
             **dict.fromkeys((ShardFinished, ShardCheckpointed), (self.blobs, self.scheduler)),

@@ -68,6 +68,12 @@ ANY_ACCELERATOR = "any"
 TOLERANCE_MAX = 0.1
 """Highest relative tolerance that a job may set for comparing the outputs of a model."""
 
+RETRIES = 2
+"""Number of times that a failed shard is run again, unless its job sets `retries`."""
+
+Retries: TypeAlias = Annotated[int, Meta(ge=0, le=100)]
+"""The number of times that a shard is run again after its program has failed."""
+
 VERIFY = r"\A(none|dup|spot:(1|0?\.[0-9]{1,6})|vote:[3579])\Z"
 """Pattern of a job's `verify` setting: "none", "dup", "spot:FRACTION" or "vote:N"."""
 
@@ -108,6 +114,8 @@ class File(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     path: Annotated[str, Meta(max_length=255, pattern=FILE_PATH)]
     """Path of the file, relative to the shard's "files" directory."""
     cid: Cid_
+    archive: bool | UnsetType = UNSET
+    """Whether the blob is a tar archive whose contents the shard gets instead of the file."""
 
 
 Files: TypeAlias = Annotated[tuple[File, ...], Meta(max_length=FILES_MAX)]
@@ -248,6 +256,15 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     live_output: bool | UnsetType = UNSET
     """Whether holders stream a program's standard output to the coordinator while it runs."""
+    keep_going: bool | UnsetType = UNSET
+    """Whether the other shards run to their end after a shard has failed for the last time."""
+    retries: Retries | UnsetType = UNSET
+    """Number of times that a failed shard is run again. If omitted, it is `RETRIES`."""
+
+    @property
+    def failures_max(self) -> int:
+        """The number of failed runs after which a shard is given up."""
+        return 1 + (RETRIES if self.retries is UNSET else self.retries)
 
     def work(self, shard: ShardSpec) -> JobSpec | StageSpec:
         """Return the settings that apply to a shard: its `StageSpec`, or the job itself for stage
@@ -288,6 +305,8 @@ class RunOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     accelerator: Accelerator = CPU
     parts: Parts = {}
     live_output: bool = False
+    archives: Annotated[tuple[Text, ...], Meta(max_length=FILES_MAX)] = ()
+    """The paths of those of the shard's files that are archives."""
 
 
 NO_OPTIONS = RunOptions()

@@ -29,6 +29,10 @@ class SubmitJobRequest(Request, frozen=True):
     """Contents of the job's small files (up to 16 KiB each) in base64, which saves uploading them
     with `PUT /v1/blobs`.
     """
+    input_names: list[Annotated[str, Meta(max_length=255)]] = msgspec.field(default_factory=list)
+    """Name of each shard's input file, for display; empty for a shard without one. Give one name
+    for every shard, or none at all.
+    """
 
 
 class JobSummary(msgspec.Struct):
@@ -74,6 +78,14 @@ class JobSummary(msgspec.Struct):
     """Names of the nodes that replicate the job's state, starting with the leader."""
     holders: int
     """Number of distinct nodes that hold or have finished shards of the job."""
+    failed: int
+    """Number of shards that have failed for the last time. They count as `waiting` in a job with
+    `keep_going`.
+    """
+    attempt: int
+    """1 for a job that has not been retried, and one more for each retry. The job's times and
+    failures are those of this attempt.
+    """
 
 
 class SubmittedJob(JobSummary):
@@ -160,6 +172,12 @@ class ShardStatus(msgspec.Struct):
     """Wall-clock time of the run that produced the output; 0 until a run has finished."""
     output: str | None
     """Content id of the shard's output; null until it has finished."""
+    input: str | None
+    """Name of the file of which the shard reads all or a part; null if there is none or the client
+    did not give it.
+    """
+    failed: bool
+    """Whether the shard has failed for the last time, so that only a retry runs it again."""
 
 
 class JobDetail(JobSummary):

@@ -168,6 +168,7 @@ GROUPS = {
         "job.explain",
         "job.receipt",
         "job.cancel",
+        "job.retry",
         "job_result.result",
     ),
     "blob": (

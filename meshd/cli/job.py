@@ -39,6 +39,7 @@ from meshd.cli.output import (
     format_duration,
     format_energy,
     format_ms,
+    print_error,
     print_fields,
     print_table,
 )
@@ -344,6 +345,7 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
             ("job", f"{answer['job']}  {answer['name']} ({answer['kind']})"),
             ("status", f"{_status(answer)}{': ' + answer['message'] if answer['message'] else ''}"),
             *([("shards", _counts(answer))] if answer["status"] == "running" else []),
+            *([("attempt", answer["attempt"])] if answer.get("attempt", 1) > 1 else []),
             ("submitted", f"{answer['submitted_at']}, deadline {answer['deadline']}"),
             ("took", "not ended yet" if took is None else format_duration(took / 1e3)),
             ("guardians", ", ".join(answer["guardians"])),
@@ -351,24 +353,34 @@ def show(job: JobName, home: Home = None, json: Json = False) -> None:
         ]
     )
     ended = answer["status"] != "running"  # Unfinished shards of an ended job have stopped.
+    has_inputs = any(row.get("input") for row in answer["shard_list"])
+    inputs = ("INPUT",) if has_inputs else ()
     print_line("")
     print_table(
-        ("SHARD", "STAGE", "PHASE", "NODE", "RUN TIME", "REASSIGNED", "FAILED", "WHY"),
+        ("SHARD", "STAGE", "PHASE", "NODE", "RUN TIME", "REASSIGNED", "FAILED", *inputs, "WHY"),
         [
             (
                 _shard_name(row),
                 row["stage"] or None,
-                "stopped" if ended and row["phase"] not in PHASES_WITH_RESULT else row["phase"],
+                _phase(row, ended),
                 row["holder_name"],
                 f"{row['wall_ms'] / 1e3:.3f} s",
                 _reassignments(row),
                 row["failures"],
+                *([row["input"]] if has_inputs else []),
                 f"{row['message']} [{row['code']}]" if row["code"] else None,
             )
             for row in answer["shard_list"]
         ],
         "no shards",
     )
+
+
+def _phase(shard: dict[str, Any], ended: bool) -> str:
+    """Return a shard's phase for display. `ended` says whether its job has ended."""
+    if shard.get("failed"):
+        return "failed"
+    return "stopped" if ended and shard["phase"] not in PHASES_WITH_RESULT else str(shard["phase"])
 
 
 def _shard_name(row: dict[str, Any]) -> str:
@@ -435,9 +447,9 @@ def wait_for_job(client: Client, job: str, json: bool, *, quiet: bool) -> None:
         print_json(state)
     if state["status"] != "completed":
         if not json:
-            raise MeshError("job-failed", job_failure(state))
+            raise job_failure(state)
         # The job's state on stdout already has the reason, so no JSON error object follows it.
-        print_status(f"meshd: {job_failure(state)} [job-failed]")
+        print_error(job_failure(state), json=False)
         raise typer.Exit(JOB_FAILED)
     if not json:
         reassigned = f", {state['replaced']} reassigned" if state["replaced"] else ""
@@ -462,22 +474,31 @@ def _report_stall(job: dict[str, Any], reported: set[str]) -> None:
         and (key := re.sub(r"\d+", "", failure)) not in reported
     ):
         reported.add(key)
-        print_status(f"shard {job['shard']} failed on {job['node_name']}: {failure}")
+        text = f"shard {job['shard']} failed on {job['node_name']}: {failure}"
+        print_status(*text.expandtabs().splitlines())
     stalled = job["status"] == "running" and not job["counts"]["held"]
     reason = re.sub(r"\d+", "", job["message"])  # Messages that differ only in numbers count once.
     if stalled and reason and reason not in reported:
         reported.add(reason)
-        print_status(f"{job['job']} is stalled: {job['message']}")
+        print_status(*f"{job['job']} is stalled: {job['message']}".expandtabs().splitlines())
 
 
-def job_failure(job: dict[str, Any]) -> str:
-    """Return the error message for a job that failed or was cancelled."""
+def job_failure(job: dict[str, Any]) -> MeshError:
+    """Return the error for a job that failed or was cancelled, which says what to do next."""
+    name = job["job"]
     done = f"{job['counts']['delivered']} of {job['shards']} shards were done"
     if job["status"] == "cancelled":
-        return f"{job['job']} was cancelled; {done}"
+        return MeshError("job-failed", f"{name} was cancelled; {done}")
     reason = f": {job['message']}" if job["message"] else ""
-    hint = f"each shard: meshd job show {job['job'][:8]}"
-    return f"{job['job']} failed ({job['code']}){reason}; {done}; {hint}"
+    if "\n" in reason:  # The program's own lines start on a line of their own.
+        reason = re.sub(r"\A(: [^:\n]*:) ", "\\1\n", reason)
+    lines = [
+        f"{name} failed ({job['code']}){reason}",
+        f"{done}; each shard: meshd job show {name}",
+        f"the results so far: meshd job result {name} --partial",
+        f"to run the rest again: meshd job retry {name}",
+    ]
+    return MeshError("job-failed", "\n".join(lines))
 
 
 @contextmanager
@@ -524,7 +545,10 @@ def _counts(job: dict[str, Any]) -> str:
     counts = job["counts"]
     running = job.get("running", counts["held"])
     waiting = counts["waiting"] + counts["offered"] + counts["held"] - running
-    return f"{running} running, {waiting} waiting"
+    failed = job.get("failed", 0)
+    return f"{running} running, {waiting - failed} waiting" + (
+        f", {failed} failed" if failed else ""
+    )
 
 
 def logs(
@@ -659,6 +683,31 @@ def receipt(job: JobName, home: Home = None, json: Json = False) -> None:
 
 def _watt_hours(amount: float | None) -> str:
     return "-" if amount is None else f"{amount:,.3g} Wh"
+
+
+def retry(
+    job: JobName,
+    detach: Annotated[
+        bool, typer.Option("--detach", "-d", help="Return without waiting for the job to finish.")
+    ] = False,
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Run the shards of a failed or cancelled job that have no result, and wait for them.
+
+    The job keeps its id and the results that it has, and its deadline starts anew.
+
+    Example: meshd job retry 3f2a
+    """
+    client = Client(home)
+    answer = client.post(job_path(job, "/retry"))
+    if not detach:
+        wait_for_job(client, answer["job"], json, quiet=json)
+    elif json:
+        print_json(answer)
+    else:
+        print_line(answer["job"])
+        print_status(f"running again; follow it with: meshd job watch {answer['job']}")
 
 
 def cancel(job: JobName, home: Home = None, json: Json = False) -> None:

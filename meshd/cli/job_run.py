@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import os
+import re
+import sys
 from contextlib import suppress
+from itertools import takewhile
 from pathlib import Path
 from typing import Annotated, Any
 
@@ -13,11 +17,15 @@ from meshd.adapters.terminal import print_bytes, print_status, print_warning
 from meshd.cli.completion import complete_node
 from meshd.cli.job import build_job, job_failure, send_job, wait_for_job
 from meshd.cli.job_result import mention_out_files
-from meshd.cli.output import Home, Json
+from meshd.cli.job_stdin import STDIN_NAME, note_unread_stdin, spooled_stdin
+from meshd.cli.output import Home, Json, format_count
 from meshd.client.connection import Client, job_path
+from meshd.jobfiles.content import Content
 from meshd.jobfiles.parser import JobDocument
 from meshd.jobfiles.read import check_job
+from meshd.jobfiles.split_input import count_text_lines
 from protocols.errors import InputError, MeshError
+from protocols.jobspec import RETRIES, Limits
 from protocols.types import SECOND
 
 Texts = list[str] | None
@@ -33,7 +41,7 @@ Files = Annotated[
     typer.Option(
         "--file",
         "-f",
-        help="File to upload into the command's working directory. Can be repeated.",
+        help="File or folder to upload into the command's working directory. Can be repeated.",
     ),
 ]
 Variables = Annotated[
@@ -65,14 +73,83 @@ Deadline = Annotated[
     str, typer.Option("--deadline", help="Time limit for the job, such as 90s or 5m.")
 ]
 JobId = Annotated[str | None, typer.Option("--id", help="Id for the job. Default: a random id.")]
+Stdin = Annotated[
+    bool,
+    typer.Option(
+        "--stdin",
+        "-i",
+        help="Read standard input to its end and send it to the command, split by lines among the "
+        "shards. Without this option, nothing is read.",
+    ),
+]
+KeepGoing = Annotated[
+    bool,
+    typer.Option("--keep-going", help="Let the other shards finish after a shard has failed."),
+]
+Retries = Annotated[
+    int | None,
+    typer.Option(
+        "--retries",
+        min=0,
+        max=100,
+        help=f"Number of times that a failed shard is run again. Default: {RETRIES}.",
+    ),
+]
+Memory = Annotated[
+    str | None,
+    typer.Option(
+        "--memory",
+        "--memory-mb",
+        metavar="SIZE",
+        help="Memory limit of each shard, such as 2G, or a number of MiB. "
+        f"Default: {Limits().memory_mb}.",
+    ),
+]
+OutputSize = Annotated[
+    str | None,
+    typer.Option(
+        "--output-size",
+        "--output-mb",
+        metavar="SIZE",
+        help="Output limit of each shard, such as 100M, or a number of MiB. "
+        f"Default: {Limits().output_mb}.",
+    ),
+]
+Labels = Annotated[
+    Texts,
+    typer.Option("--label", help="Run only on nodes that have this label. Can be repeated."),
+]
+Region = Annotated[
+    str | None,
+    typer.Option(
+        "--region",
+        metavar="PLACE",
+        help="Run only on nodes that are over this city, or over coordinates such as 51.5,-0.1.",
+    ),
+]
+Radius = Annotated[
+    float | None,
+    typer.Option("--radius-km", help="Radius of the region, in kilometres. Default: 1000."),
+]
+
+_SIZE = re.compile(r"([0-9]{1,12}(?:\.[0-9]+)?) ?(?:([MGT])(?:i?B|i)?)?", re.IGNORECASE)
+"""Pattern of a size in a limit: a number, and an optional unit that counts in powers of 1,024."""
 
 
 def run(
     command: Command,
     file: Files = None,
     env: Variables = None,
-    node: Nodes = None,
+    stdin: Stdin = False,
     shards: Shards = 1,
+    keep_going: KeepGoing = False,
+    retries: Retries = None,
+    memory: Memory = None,
+    output_size: OutputSize = None,
+    node: Nodes = None,
+    label: Labels = None,
+    region: Region = None,
+    radius_km: Radius = None,
     deadline: Deadline = "10m",
     name: JobId = None,
     home: Home = None,
@@ -81,13 +158,13 @@ def run(
     """Run a command on the mesh and stream its output.
 
     No job file is needed. A program given as ./PROGRAM is uploaded with the job. Ctrl-C cancels the
-    job.
+    job. If it fails, the outputs of the shards that succeeded are still printed.
 
     Example: meshd job run --file slow.py -- python3 slow.py
     """
     from meshd.sky.timescale import parse_duration  # imports NumPy
 
-    client = Client(home)
+    _check_stray_options(command)
     seconds = parse_duration(deadline) / SECOND
     is_own = command[0].startswith("./") and Path(command[0]).is_file()
     keys = {
@@ -95,26 +172,102 @@ def run(
         "files": [*(file or ()), *command[:is_own]],
         "env": dict(map(_variable, env or ())),
         "shards": shards,
+        "keep_going": keep_going,
+        "retries": RETRIES if retries is None else retries,
         "deadline_s": seconds,
-        "limits": {"wall_s": min(seconds, 86_400)},
-        "placement": {"nodes": node or []},
+        "limits": _limits(seconds, memory, output_size),
+        "placement": {"nodes": node or [], "labels": label or [], **_region(region, radius_km)},
     }
-    _run(client, keys, name, json)
+    client = Client(home)
+    job, live = _submit_stdin(client, keys, name) if stdin else _submit(client, keys, name)
+    _await(client, job, live=live, json=json)
 
 
-def _run(client: Client, keys: dict[str, Any], name: str | None, json: bool) -> None:
-    """Submit a job built from job file keys and print its output, cancelling it on Ctrl-C."""
+def _check_stray_options(command: list[str]) -> None:
+    """Keep `meshd job run grep -i word` from running `grep word` in silence.
+
+    Without "--", options after the program's name are taken as meshd's. Scripts may rely on that
+    for -e and -f, so those only get a warning.
+
+    Raises:
+        InputError: "usage" if -i follows the program's name.
+    """
+    words = list(takewhile("--".__ne__, sys.argv))
+    words = words[words.index("run") + 1 :] if "run" in words else []
+    if command[0] not in words or sys.argv[len(sys.argv) - len(command) - 1] == "--":
+        return
+    for word in words[words.index(command[0]) :]:
+        advice = f"to pass it to {command[0]}, write: meshd job run -- {command[0]} ..."
+        if word.startswith("-i"):
+            raise InputError("usage", f"{word} after the program's name is ambiguous; {advice}")
+        if word.startswith(("-e", "-f")):
+            print_warning(f"{word} is taken as an option of meshd; {advice}")
+
+
+def _limits(seconds: float, memory: str | None, output_size: str | None) -> dict[str, float]:
+    """Return the `limits` table of a job file for these options.
+
+    Raises:
+        InputError: "bad-size" if a size cannot be read.
+    """
+    limits = {"wall_s": min(seconds, 86_400)}
+    for key, text in (("memory_mb", memory), ("output_mb", output_size)):
+        if text is None:
+            continue
+        if (match := _SIZE.fullmatch(text.strip())) is None:
+            raise InputError("bad-size", f"{text!r} is not a size; write 512, 512M or 2G")
+        limits[key] = math.ceil(float(match[1]) * 1024 ** "MGT".index((match[2] or "M").upper()))
+    return limits
+
+
+def _region(place: str | None, radius_km: float | None) -> dict[str, Any]:
+    """Return the `region` key of a job file's placement for these options, if there is one."""
+    if place is None and radius_km is not None:
+        raise InputError("usage", "--radius-km needs --region")
+    radius = {} if radius_km is None else {"radius_km": radius_km}
+    return {} if place is None else {"region": {"place": place, **radius}}
+
+
+def _submit_stdin(client: Client, keys: dict[str, Any], name: str | None) -> tuple[str, bool]:
+    """Submit a job as `_submit` does, with standard input as its input.
+
+    No shard is left without a line, since programs such as grep fail on an empty input.
+    """
+    check_job(JobDocument(keys, {}), Path(), "the job", "")  # Fail before any input is consumed.
+    client.get("/v1/id")
+    with spooled_stdin() as path:
+        lines = count_text_lines(Content.of(path), keys["shards"])
+        shards = max(1, min(keys["shards"], lines))
+        if shards < keys["shards"]:
+            print_status(
+                f"meshd: standard input has {format_count(lines, 'line')}, so the job has "
+                f"{format_count(shards, 'shard')} instead of {keys['shards']}"
+            )
+        return _submit(client, keys | {"input": str(path), "shards": shards}, name)
+
+
+def _submit(client: Client, keys: dict[str, Any], name: str | None) -> tuple[str, bool]:
+    """Submit a job built from job file keys, and return its id and whether its output is live."""
     title = Path(keys["command"][0]).name[:128]
     built = build_job(check_job(JobDocument(keys, {}), Path(), "the job", title))
+    if "input" in keys:
+        built = built._replace(input_names=(STDIN_NAME,) * keys["shards"])
     if keys["shards"] == 1 and all(
         "job.live_output" in n.get("features", ()) for n in client.get("/v1/nodes")
     ):
         built.spec["live_output"] = True
     job = send_job(client, built, name)["job"]
+    if "input" not in keys:
+        note_unread_stdin()
+    return job, "live_output" in built.spec
+
+
+def _await(client: Client, job: str, *, live: bool, json: bool) -> None:
+    """Print a job's output or, with `json`, its final state. Ctrl-C cancels the former."""
     if json:
         return wait_for_job(client, job, json, quiet=True)
     try:
-        _follow(client, job, live="live_output" in built.spec)
+        _follow(client, job, live=live)
     except (KeyboardInterrupt, BrokenPipeError):
         with suppress(MeshError):  # The job may have ended already.
             client.post(job_path(job, "/cancel"))
@@ -147,11 +300,28 @@ def _follow(client: Client, job: str, *, live: bool) -> None:
             shown += new
     state: dict[str, Any] = client.get(job_path(job))
     if state["status"] != "completed":
-        raise MeshError("job-failed", job_failure(state))
+        with suppress(MeshError):  # The job's own error matters more.
+            if not shown:
+                _print_outputs(client, client.outputs(job, partial=True))
+        raise job_failure(state)
     rows = client.outputs(job)
     mention_out_files(job, rows)
+    if not shown:
+        return _print_outputs(client, rows)
+    output = client.output(rows[0])
+    if not output.startswith(shown):
+        if state["replaced"] and not sys.stdout.isatty():
+            message = (
+                f"{job} was run again, and what was printed above is from a run that did not "
+                f"finish; the right output: meshd job result {job}"
+            )
+            raise MeshError("output-changed", message)
+        print_warning("the final result differs from the output so far; printing it in full")
+    print_bytes(output.removeprefix(shown))
+
+
+def _print_outputs(client: Client, rows: list[dict[str, Any]]) -> None:
+    """Print the outputs that exist among `rows`, in shard order."""
     for row in rows:
-        output = client.output(row)
-        if not output.startswith(shown):
-            print_warning("the final result differs from the output so far; printing it in full")
-        print_bytes(output.removeprefix(shown))
+        if row["cid"]:
+            print_bytes(client.output(row))

@@ -133,11 +133,15 @@ def print_error(error: MeshError, json: bool) -> int:
     """Print an error on stderr and return its exit code.
 
     With `json`, the error is also printed on stdout as a JSON object. The message takes one line,
-    except that an invalid job file gets one line for each mistake.
+    except that an invalid job file gets one line for each mistake, and a failed job keeps the lines
+    of its program's error.
     """
     text = f"meshd: {error.message} [{error.code}]"
-    lines = text.split("\n") if error.code == "bad-job-file" else [text]
-    print_status(*(" ".join(line.split()) for line in lines))
+    if error.code == "job-failed":
+        print_status(*text.expandtabs().splitlines())
+    else:
+        lines = text.split("\n") if error.code == "bad-job-file" else [text]
+        print_status(*(" ".join(line.split()) for line in lines))
     if json:
         print_json({"error": {"code": error.code, "message": error.message}})
     return exit_code(error)

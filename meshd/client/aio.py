@@ -152,6 +152,21 @@ class AsyncMesh:
         """
         return await self._run(partial(self._mesh.cancel, id))
 
+    async def retry(self, id: str) -> dict[str, Any]:
+        """Run the shards of a failed or cancelled job that have no result, without waiting.
+
+        Args:
+            id: The job's id, or a prefix of it.
+
+        Returns:
+            The job's status once it runs again, as a `JobSummary` record.
+
+        Raises:
+            MeshError: "not-retryable" if the job has neither failed nor been cancelled, or another
+                error of `Mesh.retry`.
+        """
+        return await self._run(partial(self._mesh.retry, id))
+
     async def send(self, node: str, body: bytes, **options: Any) -> str:
         """Send a letter (a durable message) and return its id, by default once it is delivered.
 

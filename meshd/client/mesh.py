@@ -163,9 +163,10 @@ class Mesh:
                 "/v1/jobs/run", **send_files(self._client, built, id)
             )
         except MeshError as error:
-            if error.code != "bad-method":
+            # Release 0.1.0 has no /v1/jobs/run, and 0.2.0 does not accept the names of inputs.
+            if error.code not in ("bad-method", "bad-request"):
                 raise
-            accepted = submit_job(self._client, built, id)  # release 0.1.0 has no /v1/jobs/run
+            accepted = submit_job(self._client, built, id)
             ended = []
         for warning in accepted.get("warnings", ()):
             _log.warning(warning)
@@ -309,6 +310,26 @@ class Mesh:
                 now coordinates it.
         """
         return dict(self._client.post(job_path(id, "/cancel")))
+
+    def retry(self, id: str) -> dict[str, Any]:
+        """Run the shards of a failed or cancelled job that have no result, without waiting.
+
+        The job keeps its id and its delivered results, and its deadline starts anew.
+
+        Args:
+            id: The job's id.
+
+        Returns:
+            The job's status once it runs again, as a `JobSummary` record.
+
+        Raises:
+            NotFound: "unknown-job" if the daemon has no such job.
+            InputError: "ambiguous-job" if `id` is a prefix of several job ids, or "blob-missing" if
+                the job's files are no longer stored.
+            MeshError: "not-retryable" if the job has neither failed nor been cancelled, or
+                "not-leading" if it was submitted to another node.
+        """
+        return dict(self._client.post(job_path(id, "/retry")))
 
     # --- served models --------------------------------------------------------------------------
 
@@ -503,9 +524,9 @@ def _built(job: Job | Path, folder: Path | None, split: int) -> BuiltJob:
     """Validate a job or job file, log its warnings, and build its specification and blobs."""
     if isinstance(job, Job):
         document = JobDocument(job.to_document(), {})
-        written = check_job(document, folder or Path.cwd(), "the job", "job")
+        written = check_job(document, Path(folder or Path.cwd()), "the job", "job")
     else:
-        written = read_job(job)
+        written = read_job(Path(job))
     for warning in written.warnings:
         _log.warning(warning)
     return build(written, split)

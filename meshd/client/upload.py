@@ -42,14 +42,17 @@ def submit_job(
             "no-candidates" or "store-full".
     """
     body = send_files(client, job, id, progress)
-    try:
-        return dict(client.post("/v1/jobs", **body))
-    except InputError as error:
-        if error.code != "bad-request":
-            raise
-    for data in body.pop("blobs"):  # release 0.1.0 does not accept embedded blobs
+    # Release 0.2.0 does not accept the names of inputs.
+    unnamed = {key: value for key, value in body.items() if key != "input_names"}
+    for request in (body, unnamed):
+        try:
+            return dict(client.post("/v1/jobs", **request))
+        except InputError as error:
+            if error.code != "bad-request":
+                raise
+    for data in unnamed.pop("blobs"):  # release 0.1.0 does not accept embedded blobs
         client.put_blob(data)
-    return dict(client.post("/v1/jobs", **body))
+    return dict(client.post("/v1/jobs", **unnamed))
 
 
 def send_files(
@@ -74,7 +77,8 @@ def send_files(
         else:
             large.blobs[cid] = content
     upload(client, large, progress)
-    return {"spec": job.spec, "id": id, "blobs": small}
+    names = {"input_names": job.input_names} if job.input_names else {}
+    return {"spec": job.spec, "id": id, "blobs": small, **names}
 
 
 def upload(client: Client, blobs: BlobSet, progress: Progress | None = None) -> None:

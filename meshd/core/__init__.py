@@ -54,6 +54,7 @@ from meshd.core.events import (
     FrameReceived,
     JobCancelled,
     JobForgotten,
+    JobRetried,
     JobSubmitted,
     Leaving,
     LetterPosted,
@@ -121,6 +122,7 @@ __all__ = [
     "FrameReceived",
     "JobCancelled",
     "JobForgotten",
+    "JobRetried",
     "JobSubmitted",
     "Leaving",
     "LetterArrived",
@@ -190,6 +192,7 @@ Event: TypeAlias = (
     | JobSubmitted
     | JobCancelled
     | JobForgotten
+    | JobRetried
     | ReportJob
     | ServiceWanted
     | ServiceRequested

@@ -219,6 +219,16 @@ class JobSubmitted:
     job: JobId
     spec: bytes
     """The job's `protocols.jobspec.JobSpec`, encoded as msgpack."""
+    input_names: tuple[str, ...] | UnsetType = UNSET
+    """The name of each shard's input file for display, or UNSET if the client gave none."""
+
+
+@dataclass(frozen=True, slots=True)
+class JobRetried:
+    """A request to run the shards of a failed or cancelled job that have no result."""
+
+    job: JobId
+    """The id of the job's latest attempt."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -320,6 +320,12 @@ OPERATIONS = (
     ),
     Operation("POST", "/v1/jobs/{job}/cancel", "Cancel a running job", JobsApi.cancel),
     Operation(
+        "POST",
+        "/v1/jobs/{job}/retry",
+        "Run the shards of a failed or cancelled job that have no result",
+        JobsApi.retry,
+    ),
+    Operation(
         "GET",
         "/v1/services",
         "List the services and models that this daemon controls",

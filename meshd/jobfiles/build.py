@@ -2,20 +2,25 @@
 
 from __future__ import annotations
 
+import os
+from itertools import cycle
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import msgspec
 
 from meshd.jobfiles.content import BlobSet, Content
-from meshd.jobfiles.named_files import collect_files
+from meshd.jobfiles.named_files import ARCHIVE_FILE, archive_of, collect_files, needs_archive
 from meshd.jobfiles.onnx_weights import WEIGHTS_FILE, PackedModel, pack_model_file
 from meshd.jobfiles.read import ParsedJob, shard_counts
 from meshd.jobfiles.schema import Job, Stage, WorkSpec
-from meshd.jobfiles.split_input import shard_command, split_arrays, split_inputs
+from meshd.jobfiles.split_input import shard_command, split_for_model, split_inputs
 from meshd.jobfiles.validate import spec_faults
 from protocols.errors import InputError
-from protocols.jobspec import CPU, JobSpec, Limits
+from protocols.jobspec import CPU, RETRIES, JobSpec, Limits
+
+INPUT_NAMES_CHARS_MAX = 400_000
+"""Maximum total length of a job's input names, which are replicated. Long names are cut."""
 
 MEMORY_BY_MODEL_SIZE = 2
 """Memory added to the default limit for a large model, as a multiple of the model's size.
@@ -33,6 +38,8 @@ class BuiltJob(NamedTuple):
     spec: dict[str, Any]
     """The `JobSpec` as plain dicts and lists, with node names not yet resolved to ids."""
     blobs: BlobSet
+    input_names: tuple[str, ...] = ()
+    """The name of each shard's input file, or "" if it has none. Empty if no shard has one."""
 
 
 def build(parsed: ParsedJob, stages: int = 1) -> BuiltJob:
@@ -54,13 +61,31 @@ def build(parsed: ParsedJob, stages: int = 1) -> BuiltJob:
         spec["parts"] = blobs.parts
     if (accelerator := job.accelerator.lower().removesuffix("executionprovider")) != CPU:
         spec["accelerator"] = accelerator
+    if job.keep_going:
+        spec["keep_going"] = True
+    if job.retries != RETRIES:
+        spec["retries"] = job.retries
     try:  # leave out node names, which only the daemon can resolve
         faults = spec_faults(msgspec.convert(spec | {"sink": None, "placement": {}}, JobSpec))
     except msgspec.ValidationError as error:
         faults = [str(error)]
     if faults:
         raise InputError("bad-job", f"the job cannot be accepted: {'; '.join(faults)}")
-    return BuiltJob(spec, blobs)
+    return BuiltJob(spec, blobs, _input_names(job, spec["shards"]))
+
+
+def _input_names(job: Job, shards: list[dict[str, Any]]) -> tuple[str, ...]:
+    """Return the name of each shard's input file as printable text, or () if no shard has one."""
+    names: list[str] = []
+    for stage, count in shard_counts(job).items():
+        work = job.works[stage]
+        names += work.inputs or [work.input] * count
+    length_max = min(255, INPUT_NAMES_CHARS_MAX // len(shards))
+    shown = []
+    for name, shard in zip(cycle(names), shards):  # Each stage of a split model repeats the names.
+        text = os.fsencode(name).decode(errors="backslashreplace") if shard["input"] else ""
+        shown.append(text if len(text) <= length_max else f"...{text[3 - length_max :]}")
+    return tuple(shown) if any(shown) else ()
 
 
 def _stages(job: Job, folder: Path, blobs: BlobSet) -> dict[str, Any]:
@@ -144,7 +169,7 @@ def _shapes(job: Job, folder: Path, shards: int) -> dict[str, tuple[int, ...]]:
 
     first = arrays.read(folder / (job.input or job.inputs[0]), mapped=True)
     if job.input and job.split != "whole":
-        first = split_arrays(first, shards)[0]
+        first = split_for_model(first, shards, folder / job.model)[0]
     return {name: array.shape for name, array in first.items()}
 
 
@@ -157,10 +182,7 @@ def _model_of(work: WorkSpec, folder: Path) -> PackedModel | None:
 def _work(
     work: WorkSpec, folder: Path, blobs: BlobSet, model: PackedModel | None
 ) -> dict[str, Any]:
-    files = {path: Content.of(file) for path, file in collect_files(folder, work.files)[0].items()}
     limits = msgspec.to_builtins(work.limits)
-    if model is not None and model.weights.size:
-        files = {WEIGHTS_FILE: model.weights}  # an ONNX model reads no other files
     if (
         model is not None
         and model.size > LARGE_MODEL_BYTES
@@ -170,12 +192,29 @@ def _work(
     return {
         "kind": work.kind,
         "model": None if model is None else blobs.add(model.model),
-        "files": [{"path": path, "cid": blobs.add(content)} for path, content in files.items()],
+        "files": _files(work, folder, blobs, model),
         "estimate_s": work.seconds,
         "output_bytes": work.output_bytes,
         "limits": limits,
         **({"env": {name: str(value) for name, value in work.env.items()}} if work.env else {}),
     }
+
+
+def _files(
+    work: WorkSpec, folder: Path, blobs: BlobSet, model: PackedModel | None
+) -> list[dict[str, Any]]:
+    """Return the `File` records of a stage: one for each file, or one for an archive of all."""
+    if model is not None and model.weights.size:  # an ONNX model reads no other files
+        return [{"path": WEIGHTS_FILE, "cid": blobs.add(model.weights)}]
+    found, faults = collect_files(folder, work.files)
+    if faults:
+        raise InputError("unreadable-file", f"the job's files have just changed: {faults[0]}")
+    entries = found.values()
+    if work.kind != "onnx" and needs_archive(folder, entries):
+        cid = blobs.add(archive_of(folder, entries))
+        return [{"path": ARCHIVE_FILE, "cid": cid, "archive": True}]
+    paths = [entry.path for entry in entries if not entry.is_folder]
+    return [{"path": path, "cid": blobs.add(Content.of(folder / path))} for path in paths]
 
 
 def _takes(work: WorkSpec, shard: int, first: dict[str, int], counts: dict[str, int]) -> list[int]:

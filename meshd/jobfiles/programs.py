@@ -3,26 +3,33 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 
 from meshd.jobfiles.content import Content
-from meshd.jobfiles.named_files import collect_files
+from meshd.jobfiles.named_files import collect_files, is_unicode
 from meshd.jobfiles.schema import WorkSpec
 from meshd.names import did_you_mean
 
 
-def program_faults(work: WorkSpec, files: Mapping[str, Path]) -> Iterator[tuple[str, str]]:
+def program_faults(
+    work: WorkSpec, folder: Path, files: Collection[str]
+) -> Iterator[tuple[str, str]]:
     """Yield (key, message) for each error that would make the program fail on every node.
 
-    `files` holds the files that are sent with the job, keyed by relative path.
+    `files` holds the paths, relative to `folder`, of the files and folders sent with the job.
     """
     if work.kind == "onnx":
         return
     if any("\0" in str(text) for text in (*work.command, *work.env.values())):
         yield "command", "arguments and environment variables cannot contain a NUL character"
+    for key, texts in (("command", work.command), ("env", map(str, work.env.values()))):
+        for text in texts:
+            if not is_unicode(text):
+                yield key, f"{os.fsencode(text)!r} is not valid UTF-8; match it with a wildcard"
     if not files:
         return
     from meshd.workers.child.run_folder import RESERVED_NAMES
@@ -30,8 +37,8 @@ def program_faults(work: WorkSpec, files: Mapping[str, Path]) -> Iterator[tuple[
     for name in RESERVED_NAMES:
         if any(path.partition("/")[0] == name for path in files):
             yield "files", f"{name!r} would hide the folder {name}/ that each shard has: rename it"
-    program = files.get(_sent_name(work.command[0])) if work.command else None
-    if work.kind == "command" and program is not None:
+    name = _sent_name(work.command[0]) if work.command else ""
+    if work.kind == "command" and name in files and (program := folder / name).is_file():
         line = bytes(Content.of(program).between(0, 256)).partition(b"\n")[0]
         if line.startswith(b"#!") and line.endswith(b"\r"):
             yield "files", f"{program} has Windows line endings and cannot start: save it with LF"
@@ -46,7 +53,7 @@ def program_warnings(work: WorkSpec, folder: Path) -> Iterator[str]:
     files, _ = collect_files(folder, work.files)
     name = work.command[0]
     search_path = str(work.env.get("PATH", environment(folder)["PATH"]))
-    unsent = [word for word in work.command if _is_unsent(word, folder, files)]
+    unsent = [word for word in _words(work.command) if _is_unsent(word, folder, files)]
     for word in unsent:
         yield f"{word!r} is in the job's folder, but is not sent along: add it to 'files'"
     folders = search_path.split(os.pathsep)
@@ -60,11 +67,40 @@ def program_warnings(work: WorkSpec, folder: Path) -> Iterator[str]:
         yield f"{name!r} is neither sent along nor on this machine, so the nodes must have it{hint}"
 
 
+def placeholder_warnings(work: WorkSpec) -> Iterator[str]:
+    """Yield a warning for each use of {shard} and the like that cannot do what it seems to."""
+    text = "\n".join(work.command)
+    if work.range is not None and not re.search(r"\{(begin|end)\}", text):
+        yield "'range' has no effect, because the command has neither {begin} nor {end}"
+    if work.range is None and "{begin}" in text and "{end}" in text:
+        yield "{begin} and {end} are not replaced, because there is no 'range'"
+    names = "shards?" if work.range is None else "shards?|begin|end"
+    if match := re.search(rf"\$(\{{(?:{names})\}})", text):
+        yield f"{match[0]} becomes $0, $1 and so on; for the number alone, write {match[1]}"
+    for name, value in work.env.items():
+        if match := re.search(rf"\{{({names})\}}", str(value)):
+            yield f"{match[0]} is replaced only in the command, not in the variable {name}"
+    if work.split not in ("", "whole") and not work.input:
+        yield "'split' has no effect, because it applies only to 'input'"
+
+
+def _words(command: tuple[str, ...]) -> list[str]:
+    """Return a command's arguments and, for `sh -c`, the words that its script may read as files.
+
+    A missing file at the start of a shell pipeline does not make the shard fail.
+    """
+    words = list(command)
+    if Path(command[0]).name in ("sh", "bash") and command[1:2] == ("-c",):
+        script = re.sub(r">+\s*[^\s|;&]+", " ", " ".join(command[2:3]))
+        words += re.findall(r"""[^\s|;&<()'"]+""", script)
+    return list(dict.fromkeys(words))
+
+
 def _sent_name(argument: str) -> str:
     return os.path.normpath(argument).removeprefix("files/")
 
 
-def _is_unsent(word: str, folder: Path, files: Mapping[str, Path]) -> bool:
+def _is_unsent(word: str, folder: Path, files: Collection[str]) -> bool:
     name = _sent_name(word)
     with suppress(OSError):  # the argument may be too long to be a path
         return not word.startswith("/") and name not in files and (folder / name).is_file()

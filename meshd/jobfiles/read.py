@@ -17,13 +17,19 @@ import msgspec
 from msgspec.structs import replace
 
 from meshd.adapters.user_files import read_user_settings
-from meshd.jobfiles.named_files import collect_files, expand_inputs, expand_wildcards
+from meshd.jobfiles.named_files import (
+    collect_files,
+    expand_inputs,
+    expand_wildcards,
+    fits_file_list,
+    skipped_inputs,
+)
 from meshd.jobfiles.parser import DOCUMENT_BYTES_MAX, JobDocument, Place, parse_job_document
-from meshd.jobfiles.programs import program_faults, program_warnings
+from meshd.jobfiles.programs import placeholder_warnings, program_faults, program_warnings
 from meshd.jobfiles.schema import Job, Stage, WorkSpec
 from meshd.jobfiles.validate import content_faults
 from meshd.names import did_you_mean
-from protocols.bounds import FILE_BYTES_MAX, INPUTS_MAX, SHARDS_MAX, STAGES_MAX
+from protocols.bounds import FILE_BYTES_MAX, FILES_MAX, INPUTS_MAX, SHARDS_MAX, STAGES_MAX
 from protocols.errors import InputError, MeshError
 
 FAULTS_MAX = 50
@@ -36,12 +42,17 @@ class ParsedJob:
 
     job: Job
     folder: Path
+    input_patterns: tuple[str, ...] = ()
+    """The `inputs` of all stages as they were written, before they were expanded."""
 
     @property
     def warnings(self) -> list[str]:
-        """Warnings about programs and files that the job's commands need and a node may lack."""
-        works = self.job.works.values()
-        return [line for work in works for line in program_warnings(work, self.folder)]
+        """Warnings about programs and files that a node may lack, and settings without effect."""
+        return [
+            line
+            for work in self.job.works.values()
+            for line in (*program_warnings(work, self.folder), *placeholder_warnings(work))
+        ] + list(skipped_inputs(self.folder, self.input_patterns))
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,9 +101,11 @@ def check_job(document: JobDocument, folder: Path, source: str, name: str) -> Pa
     data = document.data
     faults = shape_faults(data, Job)
     job = None
+    patterns: tuple[str, ...] = ()
     if isinstance(data, dict):
         known = {fault.place for fault in faults}
         job = msgspec.convert(_without(data, known), Job)
+        patterns = tuple(name for work in job.works.values() for name in work.inputs)
         stages = {
             key: _completed(stage, data["stages"][key], folder) for key, stage in job.stages.items()
         }
@@ -103,7 +116,7 @@ def check_job(document: JobDocument, folder: Path, source: str, name: str) -> Pa
         codes = {fault.code for fault in faults}
         code = codes.pop() if len(codes) == 1 else "bad-job-file"
         raise InputError(code, _report(faults, document, source))
-    return ParsedJob(replace(job, name=job.name or name), folder)
+    return ParsedJob(replace(job, name=job.name or name), folder, patterns)
 
 
 _Work = TypeVar("_Work", bound=WorkSpec)
@@ -480,4 +493,6 @@ def _file_faults(work: WorkSpec, folder: Path) -> Iterator[tuple[str, str]]:
         yield "output_bytes", message
     files, faults = collect_files(folder, work.files)
     yield from (("files", message) for message in faults)
-    yield from program_faults(work, files)
+    if work.kind == "onnx" and not fits_file_list(files.values()):
+        yield "files", f"a model may have at most {FILES_MAX} files, with plain names"
+    yield from program_faults(work, folder, files)

@@ -29,6 +29,7 @@ A job with several stages has one table per stage, which lists the stages that i
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from typing import Annotated, Any, Literal
 
@@ -36,7 +37,17 @@ import msgspec
 from msgspec import Meta, field
 
 from protocols.bounds import SHARDS_MAX
-from protocols.jobspec import CPU, TOLERANCE_MAX, VERIFY, JobPriority, Kind, Limits, VariableName
+from protocols.jobspec import (
+    CPU,
+    RETRIES,
+    TOLERANCE_MAX,
+    VERIFY,
+    JobPriority,
+    Kind,
+    Limits,
+    Retries,
+    VariableName,
+)
 
 Seconds = Annotated[float, Meta(gt=0, le=86_400)]
 Shards = Annotated[int, Meta(ge=1, le=SHARDS_MAX)]
@@ -193,6 +204,10 @@ class Job(WorkSpec, frozen=True, kw_only=True):
     ] = CPU
     guardians: Literal[0, 1, 3, 5, 7] = 0
     """Number of nodes that replicate the job's state. 0 means three, if that many are available."""
+    keep_going: bool = False
+    """Whether the other shards run to their end after a shard has failed for the last time."""
+    retries: Retries = RETRIES
+    """Number of times that a failed shard is run again."""
     stages: dict[Annotated[str, Meta(min_length=1, max_length=128)], Stage] = field(
         default_factory=dict
     )
@@ -203,7 +218,10 @@ class Job(WorkSpec, frozen=True, kw_only=True):
         return dict(self.stages) if self.stages else {"": self}
 
     def to_document(self) -> dict[str, Any]:
-        """Return the job as the dict that a job file would hold, omitting default values."""
+        """Return the job as the dict that a job file would hold, omitting default values.
+
+        A `Path` becomes a string, wherever it stands.
+        """
         document = _without_defaults(self)
         if self.stages:
             document["stages"] = {
@@ -217,5 +235,5 @@ class Job(WorkSpec, frozen=True, kw_only=True):
 
 def _without_defaults(work: WorkSpec) -> dict[str, Any]:
     defaults = msgspec.to_builtins(type(work)())
-    values = msgspec.to_builtins(work)
+    values = msgspec.to_builtins(work, enc_hook=os.fspath)
     return {key: value for key, value in values.items() if value != defaults[key]}

@@ -5,12 +5,13 @@ from __future__ import annotations
 import io
 import math
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from itertools import accumulate, pairwise
 from pathlib import Path
 from typing import Any
 
 from meshd.jobfiles.content import Content
+from meshd.jobfiles.onnx_weights import inspect_model_file
 from meshd.jobfiles.schema import WorkSpec
 from protocols.errors import InputError, MeshError
 
@@ -24,15 +25,20 @@ def split_inputs(work: WorkSpec, count: int, folder: Path) -> list[Content | Non
     path = folder / work.input
     split = work.split or ("rows" if work.kind == "onnx" else "lines")
     if split == "rows":
-        return [*split_rows(path, count)]
+        return [*split_rows(path, count, folder / work.model)]
     content = Content.of(path)
     if split == "whole" or count == 1:
         return [content] * count
-    return [*(split_bytes if split == "bytes" else split_lines)(content, count)]
+    if split == "bytes":
+        return [*split_bytes(content, count)]
+    return [*split_lines(content, count, lf_only=_has_line_feed(content))]
 
 
-def split_rows(path: Path, shards: int) -> list[Content]:
+def split_rows(path: Path, shards: int, model: Path | None = None) -> list[Content]:
     """Split the arrays of an .npy or .npz file along their first axis, into one file per shard.
+
+    Args:
+        model: The ONNX model that reads the arrays. Its settings go whole to every shard.
 
     Raises:
         InputError: "bad-input" if the file is invalid or its arrays differ in length.
@@ -41,7 +47,7 @@ def split_rows(path: Path, shards: int) -> list[Content]:
 
     try:
         whole = arrays.read(path, mapped=True)
-        parts = split_arrays(whole, shards)
+        parts = split_for_model(whole, shards, model)
     except MeshError as error:
         raise InputError(error.code, f"{path}: {error.message}") from None
     if set(whole) == {""}:
@@ -49,28 +55,57 @@ def split_rows(path: Path, shards: int) -> list[Content]:
     return [Content.of(_npz(part)) for part in parts]
 
 
-def split_arrays(whole: dict[str, Any], shards: int) -> list[dict[str, Any]]:
+def split_for_model(whole: dict[str, Any], shards: int, model: Path | None) -> list[dict[str, Any]]:
+    """Split arrays as `split_arrays` does, and ask the ONNX model which of them are settings."""
+    if model is None or len(whole) < 2:
+        return split_arrays(whole, shards)
+    return split_arrays(whole, shards, settings_in(whole, inspect_model_file(model), shards))
+
+
+def settings_in(whole: dict[str, Any], session: Any, shards: int) -> set[str]:
+    """Return the names of the arrays that already have their model input's whole fixed shape.
+
+    Such an array holds settings rather than rows. If the model has no other input to split, there
+    are none, because every shard would compute the same output.
+    """
+    inputs = (*session.get_inputs(), *session.get_overridable_initializers())
+    shapes = {each.name: tuple(each.shape) for each in inputs if each.name in whole}
+    fixed = {name for name, shape in shapes.items() if whole[name].shape == shape}
+    has_rows = any(whole[name].ndim for name in shapes.keys() - fixed)
+    return fixed if has_rows or shards == 1 else set()
+
+
+def split_arrays(
+    whole: dict[str, Any], shards: int, settings: Container[str] = ()
+) -> list[dict[str, Any]]:
     """Split named arrays along their first axis, and return the arrays of each shard.
 
-    The shards' row counts differ by at most one. Scalars are given to every shard.
+    The shards' row counts differ by at most one. Scalars and the arrays named in `settings` are
+    given to every shard.
     """
     import numpy as np
 
-    rows = rows_of(whole)
+    rows = rows_of(whole, settings)
     parts = {
-        name: np.array_split(array, shards) if array.shape[:1] == (rows,) else [array] * shards
+        name: np.array_split(array, shards)
+        if array.shape[:1] == (rows,) and name not in settings
+        else [array] * shards
         for name, array in whole.items()
     }
     return [{name: split[shard] for name, split in parts.items()} for shard in range(shards)]
 
 
-def rows_of(whole: dict[str, Any]) -> int:
-    """Return the length of the first axis, which all arrays except scalars must share.
+def rows_of(whole: dict[str, Any], settings: Container[str] = ()) -> int:
+    """Return the length of the first axis, which all arrays except scalars and `settings` share.
 
     Raises:
         MeshError: "bad-input" if the lengths differ or no array has an axis.
     """
-    rows = {name: len(array) for name, array in whole.items() if array.size != 1}
+    rows = {
+        name: len(array)
+        for name, array in whole.items()
+        if array.size != 1 and name not in settings
+    }
     if len(set(rows.values())) > 1 or not any(array.ndim for array in whole.values()):
         lengths = (
             ", ".join(f"{name!r} has {count}" for name, count in rows.items()) or "all are scalars"
@@ -80,26 +115,40 @@ def rows_of(whole: dict[str, Any]) -> int:
     return next(iter(rows.values()), 1)
 
 
-def count_lines(content: Content, enough: float = math.inf) -> int:
-    """Count the lines in `content`, stopping early once at least `enough` have been seen."""
-    count = int(bytes(content.between(content.size - 1, content.size)) not in b"\r\n")
-    for block in _blocks(content):
+def count_text_lines(content: Content, enough: float) -> int:
+    """Count the lines at which `split_inputs` can split a text, as `count_lines` does."""
+    return count_lines(content, enough, lf_only=_has_line_feed(content))
+
+
+def _has_line_feed(content: Content) -> bool:
+    """Return whether a text has an LF. If so, a lone CR is data, as it is to the shell's tools."""
+    return any(b"\n" in chunk for chunk in content.chunks())
+
+
+def count_lines(content: Content, enough: float = math.inf, *, lf_only: bool = False) -> int:
+    """Count the lines in `content`, stopping early once at least `enough` have been seen.
+
+    Lines end with LF, CRLF or, unless `lf_only` is set, a lone CR.
+    """
+    last = bytes(content.between(content.size - 1, content.size))
+    count = int(last not in (b"\n" if lf_only else b"\r\n"))
+    for block in _blocks(content, lf_only):
         count += _line_ends(block)
         if count >= enough:
             break
     return count
 
 
-def split_lines(content: Content, shards: int) -> list[Content]:
+def split_lines(content: Content, shards: int, *, lf_only: bool = False) -> list[Content]:
     """Split a text at line boundaries into pieces whose line counts differ by at most one."""
     if shards == 1:
         return [content]
-    total = count_lines(content)
+    total = count_lines(content, lf_only=lf_only)
     wanted = [total * shard // shards for shard in range(shards - 1, 0, -1)]
     edges = [0]
     lines = 0
     offset = 0
-    for block in _blocks(content):
+    for block in _blocks(content, lf_only):
         count = _line_ends(block)
         ends = list[int]()
         while wanted and wanted[-1] <= lines + count:
@@ -110,8 +159,14 @@ def split_lines(content: Content, shards: int) -> list[Content]:
     return [content.between(a, b) for a, b in pairwise([*edges, content.size])]
 
 
-def _blocks(content: Content) -> Iterator[bytes]:
-    """Yield the content in chunks, never splitting a CRLF pair between two chunks."""
+def _blocks(content: Content, lf_only: bool) -> Iterator[bytes]:
+    """Yield the content in chunks in which to find line ends, never splitting a CRLF pair.
+
+    With `lf_only`, each CR is replaced by a space.
+    """
+    if lf_only:
+        yield from (chunk.replace(b"\r", b" ") for chunk in content.chunks())
+        return
     rest = b""
     for chunk in content.chunks():
         yield rest + chunk.removesuffix(b"\r")

@@ -15,7 +15,7 @@ from typing import Any
 from meshd.jobfiles.content import Content
 from meshd.jobfiles.onnx_weights import inspect_model_file
 from meshd.jobfiles.schema import Stage, WorkSpec
-from meshd.jobfiles.split_input import count_lines, rows_of, split_arrays
+from meshd.jobfiles.split_input import count_text_lines, rows_of, settings_in, split_arrays
 from meshd.jobs.verification import rule_of
 from protocols.bounds import FILE_BYTES_MAX, SHARDS_MAX
 from protocols.errors import MeshError
@@ -51,6 +51,8 @@ def _stage_faults(spec: JobSpec) -> Iterator[str]:
         if work.limits.checkpoint_s and spec.verify != "none":
             # A node that resumed from a corrupt checkpoint would be blamed for another's error.
             yield f"{name} cannot combine checkpoint_s with verify = {spec.verify!r}"
+        if work.kind == "onnx" and any(file.archive for file in work.files):
+            yield f"{name} is of kind onnx, whose files cannot be archives"
         paths = Counter(file.path for file in work.files)
         yield from (f"{name} has two files {path!r}" for path, n in paths.items() if n > 1)
         folders = [path for path in paths if any(other.startswith(path + "/") for other in paths)]
@@ -123,7 +125,7 @@ def _text_faults(work: WorkSpec, path: Path, shards: int) -> Iterator[tuple[str,
     if work.split == "bytes":
         yield from _count_faults(path, path.stat().st_size, "bytes", shards)
     elif work.split in ("", "lines"):
-        yield from _count_faults(path, count_lines(Content.of(path), shards), "lines", shards)
+        yield from _count_faults(path, count_text_lines(Content.of(path), shards), "lines", shards)
 
 
 def _count_faults(path: Path, count: int, unit: str, shards: int) -> Iterator[tuple[str, str]]:
@@ -151,8 +153,10 @@ def _array_faults(
                 faults = _model_faults(work, given, session)
                 yield from ((key, f"{path}: {fault}") for fault in faults)
             if key == "input" and work.split != "whole":
-                yield from _count_faults(path, rows_of(given), "rows", shards)
-                parts = split_arrays(given, min(shards, rows_of(given)) or 1)
+                settings = () if session is None else settings_in(given, session, shards)
+                rows = rows_of(given, settings)
+                yield from _count_faults(path, rows, "rows", shards)
+                parts = split_arrays(given, min(shards, rows) or 1, settings)
             else:
                 parts = [given]
             if session is not None and not (isinstance(work, Stage) and work.after):

@@ -28,7 +28,7 @@ from meshd.core import (
     ReportJob,
 )
 from meshd.core.revision import REVISION
-from meshd.jobs import stages
+from meshd.jobs import attempts, stages
 from meshd.jobs.batches import ShardBatcher, is_tiny
 from meshd.jobs.job import ActiveJob, JobLog
 from meshd.jobs.last_voters import LastVoters
@@ -199,21 +199,47 @@ class JobCoordinator:
         replicated. It is "refused" with "job-exists" if the id is in use, or with "book-full" if
         `JOBS_MAX` jobs are running.
         """
-        is_replica = self._replicator is not None and self._replicator.is_replicated(event.job)
-        if event.job in self.store.jobs or is_replica:
-            return [ReportJob(event.job, "refused", code="job-exists")]
-        if len(self.store.running) >= JOBS_MAX:
-            return [ReportJob(event.job, "refused", code="book-full")]
+        if code := self._submit_refusal(event.job):
+            return [ReportJob(event.job, "refused", code=code)]
         effects = self.store.forget_oldest()
         spec = job_specs.decode(event.spec)
         copies = sample_copies(spec.verify, len(spec.shards), self._rng)
-        job = self.store.add(event.job, JobRow(spec, now, copies=copies, home=self._me))
+        row = JobRow(spec, now, copies=copies, home=self._me, input_names=event.input_names or None)
+        return [*effects, *self._start(self.store.add(event.job, row), now)]
+
+    def retry(self, view: JobView, now: Instant) -> list[Effect]:
+        """Start the next attempt at a failed or cancelled job, which keeps the delivered results.
+
+        The attempt is reported under its own id, as in `submit`. Other jobs are left alone.
+        """
+        name = attempts.next_attempt_id(view)
+        if name is None or view.row.status not in attempts.RETRYABLE:
+            return []
+        if code := self._submit_refusal(name):
+            return [ReportJob(name, "refused", code=code)]
+        effects = self.store.forget_oldest()
+        job = self.store.add(name, *attempts.next_attempt(view, self._me, now))
+        _mark_delivered(job, [i for i in view.result_shards if i not in job.waiting])
+        delivered = (i for i in range(len(job.shards)) if i not in job.waiting)
+        effects += [self.store.keep_shard(job, number) for number in delivered]
+        return [*effects, *self._start(job, now)]
+
+    def _submit_refusal(self, name: JobId) -> str:
+        """Return the code with which a new job of this id is refused, or "" if it may start."""
+        is_replica = self._replicator is not None and self._replicator.is_replicated(name)
+        if name in self.store.jobs or is_replica:
+            return "job-exists"
+        return "book-full" if len(self.store.running) >= JOBS_MAX else ""
+
+    def _start(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Persist a job that has just been added, replicate it and place its waiting shards."""
+        spec = job.row.spec
         job.place_at = now
         costs = self.broker.transfer_costs
         for manifest, parts in (spec.parts or {}).items():
             costs.set_size(manifest, costs.size_bytes(parts))
         self._sink_failover.check(job, now)
-        effects.append(self.store.keep_job(job))
+        effects: list[Effect] = [self.store.keep_job(job)]
         at_once = self._revision >= 2 and costs.size_bytes(spec.cids) <= LIGHT_BYTES
         replicated = (
             self._replicator.replicate(job, now, at_once=at_once) if self._replicator else []
@@ -459,10 +485,7 @@ class JobCoordinator:
         self._leases.await_claims(job, now)
         effects: list[Effect] = [self.store.keep_job(job)]
         self._sink_failover.check(job, now)
-        for shard in results_of(event.rows, row):
-            for other in stages.releasable_rows(job, shard):
-                if job.shards[other].phase is not Phase.DELIVERED:
-                    job.put(other, job.shards[other].to(Phase.DELIVERED))
+        _mark_delivered(job, results_of(event.rows, row))
         effects += [self.store.keep_shard(job, index) for index in range(len(job.shards))]
         effects += [*self._keep_checkpoints(event), ReportJob(job.name, "taken-over")]
         return [*effects, *self._pin(job), *self._advance(job, now)] if job.running else effects
@@ -483,7 +506,7 @@ class JobCoordinator:
         return persist_first([*effects, *self._dispatcher.place(job, now)])
 
     def _settle(self, job: ActiveJob, now: Instant) -> list[Effect]:
-        """End a running job if it has a failure code or all of its shards are delivered."""
+        """End a running job if it has a failure code or no shard is left to deliver."""
         if not job.running:
             return []
         if job.failure_code:
@@ -491,6 +514,8 @@ class JobCoordinator:
         is_delivered = job.count[Phase.DELIVERED] == len(job.shards)
         if is_delivered and not self._sink_failover.is_switching(job):
             return self._end(job, JobStatus.COMPLETED, "", now)
+        if job.is_exhausted and not self._sink_failover.is_switching(job):
+            return self._end(job, JobStatus.FAILED, job.shards[min(job.failed)].code, now)
         return []
 
     def _pin(self, job: ActiveJob) -> list[Effect]:
@@ -647,6 +672,14 @@ class ShardDispatcher:
             pause_ns += self._rng.randrange(pause_ns)
         job.place_at = now + pause_ns
         return [ReportJob(job.name, "starved", code="no-candidates")] if is_first else []
+
+
+def _mark_delivered(job: ActiveJob, results: Iterable[int]) -> None:
+    """Mark the rows as delivered that these results, which the sink already has, make needless."""
+    for shard in results:
+        for other in stages.releasable_rows(job, shard):
+            if job.shards[other].phase is not Phase.DELIVERED:
+                job.put(other, job.shards[other].to(Phase.DELIVERED))
 
 
 def _refusal(job: ActiveJob | None, source: NodeId, message: ShardMessage | Leased | Yield) -> str:

@@ -73,6 +73,10 @@ class ActiveJob:
     """Time at which the unreachable sink will be replaced; None if it is not considered gone."""
     failure_code: str = ""
     """The error code with which the job must fail, or empty while it can still complete."""
+    failed: set[int] = field(default_factory=set)
+    """The shards of a job with `keep_going` that have failed for the last time."""
+    abandoned: set[int] = field(default_factory=set)
+    """The shards that will not run again: those in `failed`, and all that depend on them."""
     packets: dict[PacketId, int] = field(default_factory=dict)
     """The row that each sent offer or result announcement concerns, by packet id."""
     waiting: dict[int, None] = field(default_factory=dict)
@@ -119,6 +123,8 @@ class ActiveJob:
         job.gangs = gangs_of(spec) if job.staged else {}
         for shard in range(len(copies)):
             job.settle_output(shard)
+            if spec.keep_going and shards[shard].failures >= spec.failures_max:
+                job.abandon(shard)
         return job
 
     @property
@@ -129,6 +135,15 @@ class ActiveJob:
     def staged(self) -> bool:
         """Whether any shard of the job takes the output of another shard as an input."""
         return self.results < len(self.consumers)
+
+    @property
+    def is_exhausted(self) -> bool:
+        """Whether a shard has been given up, and every result that is still possible is stored."""
+        return bool(self.failed) and all(
+            shard in self.abandoned or self.shards[shard].phase is Phase.DELIVERED
+            for shard in reversed(range(len(self.consumers)))  # The last shards finish last.
+            if not self.consumers[shard]
+        )
 
     @property
     def blobs(self) -> list[Cid]:
@@ -214,10 +229,25 @@ class ActiveJob:
         self.unfinished[row.holder] += row.phase in _UNFINISHED
         self.count[before] -= 1
         self.count[row.phase] += 1
-        if row.phase is Phase.WAITING:
+        if row.phase is Phase.WAITING and self.shard_of(number) not in self.abandoned:
             self.waiting[number] = None
         else:
             self.waiting.pop(number, None)
+
+    def abandon(self, shard: int) -> list[int]:
+        """Stop placing a failed shard and all that depend on it, and return their row numbers."""
+        self.failed.add(shard)
+        numbers = []
+        queue = [shard]
+        while queue:
+            if (shard := queue.pop()) not in self.abandoned:
+                self.abandoned.add(shard)
+                numbers += self.copies[shard]
+                queue += self.consumers[shard]
+        for number in numbers:
+            self.waiting.pop(number, None)
+            self.watches[number].awaits_claim = False
+        return numbers
 
     def add_copy(self, shard: int) -> None:
         """Append a waiting row that runs a shard once more, to verify its output."""

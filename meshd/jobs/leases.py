@@ -18,9 +18,9 @@ from meshd.jobs import stages, verification
 from meshd.jobs.checkpoints import Checkpoints
 from meshd.jobs.job import ActiveJob
 from meshd.jobs.lease_deadline import LEASE_NS, LeaseDeadlines, lease_length_ns
-from meshd.jobs.replicated_rows import TERM_BITS
+from meshd.jobs.replicated_rows import TERM_BITS, failed_rows
 from meshd.jobs.replicator import JobReplicator
-from meshd.jobs.states import Phase, ShardRow
+from meshd.jobs.states import IDLE, Phase, ShardRow
 from meshd.jobs.store import JobStore
 from meshd.placement.constraints import PlacementConstraints
 from meshd.placement.messenger import JobMessenger
@@ -48,6 +48,7 @@ from protocols.job import (
     ResultUnavailable,
     ShardMessage,
 )
+from protocols.jobspec import RETRIES
 from protocols.types import SECOND, Instant, JobId, NodeId
 
 DELIVERY_NS = 20 * SECOND
@@ -56,8 +57,8 @@ DELIVERY_NS = 20 * SECOND
 DELIVERIES_MAX = 3
 """Number of unanswered announcements of a result to the sink after which the shard is rerun."""
 
-FAILURES_MAX = 3
-"""Number of failed runs of one shard, on any nodes, after which the whole job fails."""
+FAILURES_MAX = 1 + RETRIES
+"""Default number of failed runs of one shard, on any nodes, after which the shard is given up."""
 
 CLAIM_WINDOW_NS = LEASE_NS // 2
 """Time that a new or restarted leader waits for nodes to claim the shards they still hold.
@@ -422,6 +423,8 @@ class Leases:
         rule = job.voting_rule(shard)
         most = rule.most if self._revision >= 2 else rule.most_before_revision_2
         if len(copies) >= most or len(job.shards) >= SHARDS_MAX:
+            if job.row.spec.keep_going:
+                return self._give_up(job, shard, "no-agreement", "its runs did not agree", now)
             job.failure_code = "no-agreement"
             return []
         job.add_copy(shard)
@@ -445,10 +448,37 @@ class Leases:
         row = job.shards[shard]
         row = replace(row, failures=row.failures + 1, code=code, message=finished.message)
         job.put(shard, row)
-        if row.failures < FAILURES_MAX:
+        if row.failures < job.row.spec.failures_max:
             return [*dropped, *self.reclaim(job, shard, code, now)]
+        if job.row.spec.keep_going:
+            return [*dropped, *self._give_up(job, job.shard_of(shard), code, row.message, now)]
         job.failure_code = code
         return [self._store.keep_shard(job, shard), *dropped]
+
+    def _give_up(
+        self, job: ActiveJob, shard: int, code: str, message: str, now: Instant
+    ) -> list[Effect]:
+        """Stop running a shard and all that depend on it, while the rest of the job goes on.
+
+        The shard's own row records the failure, even if a verification copy failed.
+        """
+        holder = job.shards[shard].holder
+        effects: list[Effect] = []
+        for number in job.abandon(shard):
+            row = job.shards[number]
+            if row.phase not in IDLE:
+                effects += self.release(job, number, code, now)
+                job.put(number, row.unassigned(row.replaced))
+                job.settle_output(job.shard_of(number))
+                job.watches[number].awaiting_input = False
+                effects += [self._store.keep_shard(job, number)] if number != shard else []
+        failures = job.row.spec.failures_max
+        job.put(shard, replace(job.shards[shard], failures=failures, code=code, message=message))
+        effects.append(self._store.keep_shard(job, shard))
+        if self._replicator and self._replicator.is_replicated(job.name):
+            effects += self._replicator.propose(job.name, failed_rows(job, [shard]), now)
+        effects.append(ReportJob(job.name, "given-up", shard, holder, code))
+        return [*effects, *self.start_gang(job, job.gangs.get(shard, ()), now)]
 
     def _legacy_nodes_to_avoid(self, holder: NodeId) -> list[NodeId]:
         """Return all nodes on release 0.1.0, if `holder` is one and newer nodes exist.

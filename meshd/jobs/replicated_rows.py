@@ -39,6 +39,12 @@ JOB_KEY = "job/"
 SHARD_KEY = "shard/"
 """Key prefix of the row that records a delivered result. The shard number follows it."""
 
+FAILED_KEY = "failed/"
+"""Key prefix of the row that records that a shard was given up. The shard number follows it."""
+
+FAILED_MESSAGE_MAX = 256
+"""Maximum number of characters of a failed shard's message that are replicated."""
+
 SINK_KEY = "sink/"
 """Key prefix of the rows, numbered from 1, that each name the replacement for a lost sink.
 
@@ -68,11 +74,26 @@ job_ends: msgspec.msgpack.Decoder[JobEnd] = msgspec.msgpack.Decoder(JobEnd)
 
 def job_to_rows(job: ActiveJob) -> dict[str, bytes]:
     """Encode a job and its delivered results as the rows to replicate."""
-    data = msgspec.msgpack.encode(job.row)
+    data = msgspec.msgpack.encode(shortened(job.row))
     pieces = range(0, len(data), ROW_BYTES_MAX)
     rows = {f"{JOB_KEY}{at // ROW_BYTES_MAX}": data[at : at + ROW_BYTES_MAX] for at in pieces}
     delivered = {i: row for i, row in enumerate(job.shards) if row.phase is Phase.DELIVERED}
-    return rows | result_rows(job, delivered)
+    return rows | result_rows(job, delivered) | failed_rows(job, sorted(job.failed))
+
+
+def failed_rows(job: ActiveJob, shards: Iterable[int]) -> dict[str, bytes]:
+    """Encode shards that were given up as replicated rows, so that no later leader runs them."""
+    rows = {}
+    for shard in shards:
+        row = job.shards[shard]
+        message = row.message
+        if len(message) > FAILED_MESSAGE_MAX:  # The cause is at the start, the error at the end.
+            message = (
+                f"{message[: FAILED_MESSAGE_MAX // 4]}...{message[-FAILED_MESSAGE_MAX // 2 :]}"
+            )
+        failed = ShardRow(failures=row.failures, code=row.code, message=message)
+        rows[f"{FAILED_KEY}{shard}"] = msgspec.msgpack.encode(failed)
+    return rows
 
 
 def result_rows(job: ActiveJob, shards: Mapping[int, ShardRow]) -> dict[str, bytes]:
@@ -97,6 +118,9 @@ def end_row(row: JobRow) -> dict[str, bytes]:
 
 _RESULT = re.compile(rf"(?:[1-9][0-9]*/)?{SHARD_KEY}(0|[1-9][0-9]*)")
 """Pattern of a result row's key: an optional sink number, the prefix and the shard number."""
+
+_FAILED = re.compile(rf"{FAILED_KEY}(0|[1-9][0-9]*)")
+"""Pattern of the key of a row that records a shard that was given up."""
 
 _SINK = re.compile(rf"{SINK_KEY}[1-9][0-9]*")
 """Pattern of the key of a row that names a replacement sink."""
@@ -146,6 +170,9 @@ class RecordCheck:
         if result := _RESULT.fullmatch(key):
             if int(result[1]) >= self._runs or read_shard_row(value).phase is not Phase.DELIVERED:
                 raise ValueError("the row is not a delivered shard of this job")
+        elif failed := _FAILED.fullmatch(key):
+            if int(failed[1]) >= self._runs or read_shard_row(value).phase is not Phase.WAITING:
+                raise ValueError("the row is not a failed shard of this job")
         elif _SINK.fullmatch(key):
             msgspec.convert(value.decode(), Node_)
         elif key == END_KEY:
@@ -171,12 +198,18 @@ def job_row_from(rows: Mapping[str, bytes]) -> JobRow:
 def shards_of(rows: Mapping[str, bytes], row: JobRow, term: Term) -> list[ShardRow]:
     """Return the shard rows with which the leader of `term` starts after a takeover.
 
-    A shard is either delivered or waiting. Waiting shards start from the term's base epoch.
+    A shard is either delivered or waiting. Waiting shards start from the term's base epoch, and
+    those that were given up keep their failures.
     """
     waiting = ShardRow(epoch=(max(term, 1) - 1) << TERM_BITS)
     count = len(row.spec.shards) + len(row.copies)
-    results = results_of(rows, row)
-    return [results.get(index, waiting) for index in range(count)]
+    known = results_of(rows, row)
+    for key in rows if row.spec.keep_going else ():
+        if match := _FAILED.fullmatch(key):
+            failed = shard_rows.decode(rows[key])
+            reason = {"failures": failed.failures, "code": failed.code, "message": failed.message}
+            known.setdefault(int(match[1]), replace(waiting, **reason))
+    return [known.get(index, waiting) for index in range(count)]
 
 
 def results_of(rows: Mapping[str, bytes], row: JobRow) -> dict[int, ShardRow]:

@@ -20,6 +20,7 @@ from meshd.core import (
     Event,
     JobCancelled,
     JobForgotten,
+    JobRetried,
     JobSubmitted,
     Note,
     PayloadArrived,
@@ -38,6 +39,7 @@ from meshd.core import (
 )
 from meshd.core.refusals import refusal
 from meshd.core.revision import REVISION
+from meshd.jobs.attempts import attempt_ids
 from meshd.jobs.batches import accepts_batches
 from meshd.jobs.coordinator import JobCoordinator
 from meshd.jobs.job import ActiveJob
@@ -175,6 +177,11 @@ class Scheduler:
         """Return a snapshot of a job from the coordinator or else from a replica, or None."""
         return self.coordinator.find(job) or self.replicator.find(job)
 
+    def latest_attempt(self, job: JobId) -> JobView | None:
+        """Return a snapshot of the latest attempt at a job that this node knows, or None."""
+        views = map(self.find, reversed(list(attempt_ids(job))))
+        return next((view for view in views if view is not None), None)
+
     def next_deadline(self) -> Instant | None:
         parts = (self.coordinator, self.runner, self.replicator)
         times = [part.next_deadline() for part in parts]
@@ -218,7 +225,7 @@ class Scheduler:
             case VerdictChanged(node=node, verdict=verdict):
                 effects = runner.on_verdict(node, verdict, now)
                 return [*effects, *coordinator.on_verdict(node, verdict, now)]
-            case JobSubmitted() | JobCancelled() | JobForgotten():
+            case JobSubmitted() | JobRetried() | JobCancelled() | JobForgotten():
                 return self._on_order(event, now)
             case ShardFinished() | ShardLogged() | ShardCheckpointed():
                 return self._on_worker(event, now)
@@ -234,11 +241,14 @@ class Scheduler:
                 return [*runner.wake(now), *replicator.wake(now), *coordinator.wake(now)]
 
     def _on_order(
-        self, event: JobSubmitted | JobCancelled | JobForgotten, now: Instant
+        self, event: JobSubmitted | JobRetried | JobCancelled | JobForgotten, now: Instant
     ) -> list[Effect]:
         match event:
             case JobSubmitted():
                 return self.coordinator.submit(event, now)
+            case JobRetried(job=job):
+                view = self.find(job)
+                return [] if view is None else self.coordinator.retry(view, now)
             case JobCancelled(job=job):
                 return self.coordinator.cancel(job, now)
             case JobForgotten(job=job):

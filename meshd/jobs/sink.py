@@ -8,6 +8,7 @@ import msgspec
 
 from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, Persist, ReportJob
 from meshd.core.revision import REVISION
+from meshd.jobs.attempts import attempt_ids
 from meshd.jobs.states import RESULT_ROW, ResultRow, result_rows
 from meshd.placement.messenger import JobMessenger
 from protocols.appended import shortened
@@ -53,6 +54,11 @@ class Sink:
         for (job, shard), row in sorted(self.rows.items()):
             jobs.setdefault(job, {})[shard] = row
         return jobs
+
+    def results_of(self, job: JobId) -> dict[int, ResultRow]:
+        """Return the results of all attempts at a job by shard. A later attempt's result wins."""
+        attempts = (self.by_job.get(name, {}) for name in attempt_ids(job))
+        return {shard: row for rows in attempts for shard, row in rows.items()}
 
     def result(self, job: JobId, shard: int) -> Cid | None:
         """Return the CID of a shard's stored result, or None if this sink does not have it."""

@@ -79,7 +79,7 @@ def may_start(job: ActiveJob, number: int) -> bool:
     It must still be waiting, and its inputs must still exist unless it is part of a pipeline, whose
     shards can wait for their inputs on their nodes.
     """
-    if job.shards[number].phase is not Phase.WAITING:
+    if number not in job.waiting:
         return False
     return number in job.gangs or has_inputs(job, job.shard_of(number))
 
@@ -162,6 +162,7 @@ def _options(spec: JobSpec, shard: ShardSpec) -> RunOptions | None:
         accelerator=spec.accelerator or CPU,
         parts=spec.parts_of((work.model, shard.input, *(file.cid for file in work.files))),
         live_output=bool(spec.live_output),
+        archives=tuple(file.path for file in work.files if file.archive),
     )
     return None if options == NO_OPTIONS else options
 
@@ -191,7 +192,7 @@ def wait_ns(job: ActiveJob, number: int, now: Instant) -> Duration:
 
 def is_gang_placed(job: ActiveJob, number: int) -> bool:
     """Return whether nodes have accepted all other shards of this shard's pipeline."""
-    others = job.gangs.get(number, ())
+    others = (i for i in job.gangs.get(number, ()) if i not in job.abandoned)
     return all(job.shards[i].phase not in UNPLACED for i in others if i != number)
 
 

@@ -13,7 +13,7 @@ from typing import Annotated, TypeAlias
 import msgspec
 
 from protocols.appended import LastFieldOptional
-from protocols.bounds import Nanoseconds, Node_, ShardIndex
+from protocols.bounds import Job_, Nanoseconds, Node_, ShardIndex
 from protocols.job import OutFiles, ResultStored
 from protocols.jobspec import JobSpec, Kind
 from protocols.receipt import SignedReceipt, read_receipt
@@ -81,8 +81,10 @@ class JobStatus(StrEnum):
     """The job's Raft group lost its quorum, so the outcome of the job cannot be determined."""
 
 
-class JobRow(msgspec.Struct, frozen=True, array_like=True):
+class JobRow(LastFieldOptional, frozen=True):
     """The persistent record of a job, which survives a restart of its coordinator."""
+
+    optional_items = 2
 
     spec: JobSpec
     submitted_at: Nanoseconds
@@ -95,6 +97,13 @@ class JobRow(msgspec.Struct, frozen=True, array_like=True):
     """The node to which the job was submitted. It does not change when another node takes over."""
     sinks: tuple[Node_, ...] = ()
     """The replacement sinks, in order, one for each sink that was lost. The last is current."""
+    input_names: tuple[str, ...] | None = None
+    """The name of each shard's input file for display, or None if the client gave none.
+
+    The names are not part of `spec`, because nodes of earlier releases would reject such a job.
+    """
+    retry_of: Job_ | None = None
+    """The id of the job's first attempt if this is a later one (see `attempts`), or None."""
 
 
 class ShardRow(LastFieldOptional, frozen=True):
@@ -207,6 +216,12 @@ class JobView:
     def count(self, phase: Phase) -> int:
         """Return the number of shards in `phase`, not counting verification copies."""
         return sum(row.phase is phase for row in self.rows[: self.size])
+
+    def has_failed(self, number: int) -> bool:
+        """Return whether a row has failed as often as its job allows."""
+        row = self.rows[number]
+        is_spent = row.failures > 0 and row.failures >= self.row.spec.failures_max
+        return is_spent and row.phase is not Phase.DELIVERED
 
     @property
     def results(self) -> int:

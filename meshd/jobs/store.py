@@ -82,7 +82,7 @@ class JobStore:
 
     def keep_job(self, job: ActiveJob) -> Persist:
         """Return the effect that persists a job's current job row."""
-        return Persist(JOB_ROW + job.name, msgspec.msgpack.encode(job.row))
+        return Persist(JOB_ROW + job.name, msgspec.msgpack.encode(shortened(job.row)))
 
     def keep_shard(self, job: ActiveJob, shard: int) -> Persist:
         """Return the effect that persists the current row of one shard."""

@@ -24,6 +24,7 @@ TAGS: dict[type, str] = {
     core.JobSubmitted: "JobSubmitted",
     core.JobCancelled: "JobCancelled",
     core.JobForgotten: "JobForgotten",
+    core.JobRetried: "JobRetried",
     core.ReportJob: "ReportJob",
     core.ServiceWanted: "ServiceWanted",
     core.ServiceRequested: "ServiceAsked",

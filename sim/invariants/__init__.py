@@ -11,7 +11,13 @@ from sim.invariants.blobs import FetchRetries
 from sim.invariants.bounds import ResourceBounds
 from sim.invariants.energy import EnergyConservation
 from sim.invariants.invariant import Invariant
-from sim.invariants.jobs import CheckpointOwnership, JobDurability, LeaseSafety, StageInputs
+from sim.invariants.jobs import (
+    CheckpointOwnership,
+    FailureIsolation,
+    JobDurability,
+    LeaseSafety,
+    StageInputs,
+)
 from sim.invariants.letters import LetterDelivery
 from sim.invariants.membership import DetectorAccuracy
 from sim.invariants.packets import CustodyConservation, ForwardingRules, SourceAuthenticity
@@ -34,6 +40,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     FetchRetries,
     ServiceContinuity,
     JobDurability,
+    FailureIsolation,
     EnergyConservation,
     ResourceBounds,
 )

@@ -216,6 +216,41 @@ def _check_move(host: Host, name: JobId, was: ShardRow, row: ShardRow) -> None:
         require(same, "one epoch has one holder", *about)
 
 
+class FailureIsolation(Invariant):
+    """Checks that in a job with `keep_going`, a failed shard costs only what depends on it."""
+
+    def on_effect(self, host: Host, effect: Effect) -> None:
+        if not isinstance(effect, ReportJob) or effect.what != "failed" or host.node is None:
+            return
+        view = host.node.scheduler.coordinator.find(effect.job)
+        if view is None or not view.row.spec.keep_going:
+            return
+        spec = view.row.spec
+        if all(row.code != effect.code or row.failures < spec.failures_max for row in view.rows):
+            return  # the job as a whole has failed, for example at its deadline
+        lost: set[int] = set()
+        for index, shard in enumerate(spec.shards):
+            if view.rows[index].failures >= spec.failures_max or lost.intersection(shard.takes):
+                lost.add(index)
+        for index in view.result_shards:
+            is_settled = index in lost or view.rows[index].phase is Phase.DELIVERED
+            require(is_settled, "a failed shard does not stop the others", effect.job, index)
+
+    def after_event(
+        self,
+        host: Host,
+        event: Event,
+        message: LinkMessage | None,
+        effects: Sequence[Effect],
+        local_time: Instant,
+    ) -> None:
+        assert host.node is not None
+        for job in host.node.scheduler.coordinator.store.running.values():
+            for shard in job.failed:
+                is_idle = job.shards[shard].phase in (Phase.WAITING, Phase.DELIVERED)
+                require(is_idle, "a shard that was given up does not run again", job.name, shard)
+
+
 class CheckpointOwnership(Invariant):
     """Checks that a shard resumes only from a checkpoint that the same shard has saved."""
 
@@ -334,7 +369,8 @@ class StageInputs(Invariant):
         placed.
         """
         takes = job.spec_of(index).takes
-        others = [] if takes else [i for i in job.gangs.get(index, ()) if i != index]
+        gang = () if takes else job.gangs.get(index, ())
+        others = [i for i in gang if i != index and i not in job.abandoned]
         missing = [i for i in others if job.shards[i].phase in (Phase.WAITING, Phase.OFFERED)]
         require(not missing, "a pipeline starts only when fully placed", job.name, missing)
         return self._takes(job, index)

@@ -83,6 +83,15 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The results are delivered to another node.",
             "Repeat the request on the node that the message names.",
         ),
+        "not-retryable": (
+            "The job is running or has completed, or it has had too many attempts.",
+            "Wait until it has failed, cancel it, or submit it with a new id.",
+        ),
+        "output-changed": (
+            "`meshd job run` has printed output of a run that was lost or failed, and the next "
+            "run wrote something else.",
+            "Discard the output, and get the right one with `meshd job result`.",
+        ),
         "job-failed": (
             "The job failed or was cancelled, so it has no complete result.",
             "See `meshd job show` and `meshd job logs` for the reason.",

@@ -91,7 +91,13 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit(
             "outputs of other shards that one shard reads", "protocols:INPUTS_MAX", "", "bad-job"
         ),
-        Limit("files in one stage", "protocols:FILES_MAX", "", "bad-job"),
+        Limit(
+            "files that one stage lists (more travel as one archive, except with a model)",
+            "protocols:FILES_MAX",
+            "",
+            "bad-job",
+        ),
+        Limit("attempts at one job", "meshd.jobs:ATTEMPTS_MAX", "", "not-retryable"),
         Limit(
             "shards that are gang-scheduled as pipelines (larger jobs run stage by stage)",
             "meshd.jobs:PARTS_MAX",

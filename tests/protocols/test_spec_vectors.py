@@ -311,6 +311,6 @@ def _is_code(value: object) -> bool:
 def test_every_code_is_explained() -> None:
     explained = set(re.findall(r"^\| `([a-z-]+)` \| .+ \| .+ \|$", SPEC, re.M))
     assert len(codes_in_use()) > 20
-    # A libp2p client never gets these codes: it must give full job ids and cannot cancel jobs.
-    for_owners = {"ambiguous-job", "not-running", "not-leading"}
+    # A libp2p client never gets these codes: it gives full ids and cannot cancel or retry jobs.
+    for_owners = {"ambiguous-job", "not-running", "not-leading", "not-retryable"}
     assert sorted(codes_in_use() - explained - for_owners) == []

@@ -23,6 +23,7 @@ def diagnose_job(view: JobView, gone: str = "") -> str:
         fallback = "unless it returns, they will go to the job's coordinator"
         return f"{gone}, which should receive the results, is gone; {fallback}"
     waiting = [index for index, row in enumerate(view.rows) if row.phase is Phase.WAITING]
+    waiting = [index for index in waiting if not view.has_failed(index)]
     if not waiting or not (view.unplaceable or view.row.code == "deadline"):
         return ""
     if failed := [index for index in waiting if view.rows[index].message]:

@@ -11,6 +11,7 @@ from contextlib import suppress
 
 import msgspec
 import trio
+from msgspec import UNSET
 from msgspec.structs import asdict, replace
 
 from meshd.api.job_schema import (
@@ -28,7 +29,7 @@ from meshd.api.job_schema import (
     WatchRequest,
 )
 from meshd.api.schema import JsonObject
-from meshd.core import BlobStored, JobCancelled, JobSubmitted, ReportJob
+from meshd.core import BlobStored, JobCancelled, JobRetried, JobSubmitted, ReportJob
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
 from meshd.daemon.handlers.job_admission import (
@@ -41,11 +42,11 @@ from meshd.daemon.handlers.job_admission import (
 )
 from meshd.daemon.handlers.job_diagnosis import diagnose_job
 from meshd.daemon.handlers.power import receipt_of
+from meshd.jobs.attempts import ATTEMPTS_MAX, RETRYABLE, attempt_number, first_id, next_attempt_id
 from meshd.jobs.shard_runner import RunState
 from meshd.jobs.states import JobStatus, JobView, Phase, ResultRow, ShardView
 from meshd.sky.timescale import format_time
 from protocols.errors import InputError, MeshError, NotFound
-from protocols.jobspec import JobSpec
 from protocols.types import MILLISECOND, SECOND, JobId, NodeId
 
 ANSWER_S = 10.0
@@ -68,22 +69,28 @@ _JOB_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,39}", re.ASCII)
 
 
 def find_job(context: DaemonContext, name: str) -> JobView:
-    """Return the job with the given id or unique id prefix.
+    """Return the latest attempt at the job with the given id or unique id prefix.
 
     Raises:
         NotFound: "unknown-job" if no job matches.
         InputError: "ambiguous-job" if the prefix matches several jobs.
     """
     scheduler = context.node.scheduler
-    view = scheduler.find(JobId(name)) or scheduler.find(_match(name, scheduler.names()))
+    view = scheduler.latest_attempt(JobId(name)) or scheduler.latest_attempt(
+        _match(context, name, scheduler.names())
+    )
     assert view is not None
     return view
 
 
-def _match(name: str, known: Collection[JobId]) -> JobId:
-    if name in known:
-        return JobId(name)
-    matches = sorted({job for job in known if name and job.startswith(name)})
+def _match(context: DaemonContext, name: str, known: Collection[JobId]) -> JobId:
+    """Return the one job among `known` whose id starts with `name`. Attempts count as their job."""
+
+    def first(job: JobId) -> JobId:
+        view = context.node.scheduler.find(job) if "~" in job else None
+        return first_id(view) if view else JobId(job.partition("~")[0])
+
+    matches = sorted({first(job) for job in known if name and job.startswith(name)})
     if len(matches) > 1:
         raise InputError("ambiguous-job", f"{name!r} matches {len(matches)} jobs; give a longer id")
     if not matches:
@@ -104,19 +111,22 @@ class JobsApi:
 
     def all(self) -> list[JobSummary]:
         """List every job that this daemon has accepted, newest first."""
-        views = self._scheduler.jobs()
-        newest = sorted(views, key=lambda view: (-view.row.submitted_at, view.job))
+        latest = {
+            first_id(view): view for view in sorted(self._scheduler.jobs(), key=attempt_number)
+        }
+        newest = sorted(latest.values(), key=lambda view: (-view.row.submitted_at, view.job))
         return [self._summary(view) for view in newest]
 
     def get(self, job: str) -> JobDetail:
         """Return a job's summary together with the status of each shard."""
         view = self._find(job)
-        shards = [self._shard(view.row.spec, shard) for shard in view.shards]
+        shards = [self._shard(view, shard) for shard in view.shards]
         return JobDetail(**asdict(self._summary(view)), shard_list=shards)
 
     def receipt(self, job: str) -> JobReceipt:
         """Return the time, energy and traffic that a job's results have cost so far."""
-        return receipt_of(self._find(job), self._names)
+        view = self._find(job)
+        return replace(receipt_of(view, self._names), job=first_id(view))
 
     def check(self, request: SubmitJobRequest) -> JobCheck:
         """Validate a job without submitting it, so that a client can fail before uploading blobs.
@@ -144,7 +154,9 @@ class JobsApi:
         for data in request.blobs:  # these are flushed before the job's row is committed
             self._driver.post(BlobStored(self._context.blobs.hold(data), len(data)))
         spec = admit(self._context, request.spec)
-        known = self._scheduler.find(job)
+        if len(request.input_names) not in (0, len(spec.shards)):
+            raise InputError("bad-job", "input_names must have one name for each shard, or none")
+        known = self._scheduler.latest_attempt(job)
         if known is not None:
             if needs_one_accelerator(spec):
                 spec = replace(spec, accelerator=known.row.spec.accelerator)
@@ -158,6 +170,46 @@ class JobsApi:
             spec = replace(spec, accelerator=common_accelerator(self._context, spec, nodes))
         data = msgspec.msgpack.encode(spec)
         self._context.check_store(len(data))
+        await self._accept(job, JobSubmitted(job, data, tuple(request.input_names) or UNSET))
+        warnings = release_warnings(self._context, spec)
+        summary = self._summary(self._find(job))
+        return SubmittedJob(**asdict(summary), existing=False, warnings=warnings)
+
+    async def retry(self, job: str) -> JobSummary:
+        """Run the shards of a failed or cancelled job that have no result, and return its summary.
+
+        Raises:
+            InputError: "blob-missing" if the job's files have been evicted.
+            MeshError: "not-retryable" if the job has another status or too many attempts,
+                "not-leading" if another node must retry it, or an error of `submit`.
+        """
+        view = self._find(job)
+        name = first_id(view)
+        spec = view.row.spec
+        attempt = next_attempt_id(view)
+        if view.row.status not in RETRYABLE:
+            message = f"{name} is {view.row.status}; only a failed or cancelled job can be retried"
+            raise MeshError("not-retryable", message)
+        if attempt is None:
+            raise MeshError("not-retryable", f"{name} has had {ATTEMPTS_MAX} attempts; submit anew")
+        home = view.row.home or self._context.me
+        if home != self._context.me and self._scheduler.coordinator.find(view.job) is None:
+            nodes = dict.fromkeys((home, *self._scheduler.replicator.members_of(view.job)[:1]))
+            places = " or ".join(map(self._names.name_of, nodes))
+            raise MeshError("not-leading", f"this node only guards {name}; retry it on {places}")
+        check_candidates(self._context, spec)
+        self._context.check_store(len(msgspec.msgpack.encode(spec)))
+        sizes = {cid: self._context.blobs.size(cid) for cid in spec.cids}
+        for cid, size in sizes.items():
+            if size is None:
+                message = f"the files of {name} are no longer stored; submit it again with its id"
+                raise InputError("blob-missing", f"{message}, and then retry it")
+            self._driver.post(BlobStored(cid, size))  # The node released it when the job ended.
+        await self._accept(attempt, JobRetried(view.job))
+        return self._summary(self._find(attempt))
+
+    async def _accept(self, job: JobId, event: JobSubmitted | JobRetried) -> None:
+        """Post an event that starts `job`, and wait until the node has accepted the job."""
 
         def decides(notification: Notification) -> bool:
             if not isinstance(notification, ReportJob) or notification.job != job:
@@ -165,15 +217,13 @@ class JobsApi:
             return notification.what in ("accepted", "refused")
 
         with self._driver.subscribe(decides, job) as subscription, trio.CancelScope() as scope:
-            await self._driver.submit(JobSubmitted(job, data))
+            await self._driver.submit(event)
             scope.deadline = trio.current_time() + ANSWER_S
             report = await subscription.next()
             assert isinstance(report, ReportJob)
             if report.what == "refused":
                 raise MeshError(report.code, f"the job was refused: {report.code}")
-            summary = self._summary(self._find(job))
-            warnings = release_warnings(self._context, spec)
-            return SubmittedJob(**asdict(summary), existing=False, warnings=warnings)
+            return
         raise MeshError("time-out", f"the job was not accepted within {ANSWER_S:g} s")
 
     async def cancel(self, job: str) -> JobSummary:
@@ -203,14 +253,20 @@ class JobsApi:
             MeshError: "not-finished" or "job-failed" if outputs are missing, unless the request
                 asks for partial results.
         """
-        rows = self._scheduler.sink.by_job
-        name = JobId(job) if job in rows else _match(job, {*rows, *self._scheduler.names()})
-        view = self._scheduler.find(name)
+        name = JobId(job)
+        view = self._scheduler.latest_attempt(name)
+        if view is None and not self._scheduler.sink.results_of(name):
+            known = {*self._scheduler.sink.by_job, *self._scheduler.names()}
+            name = _match(self._context, job, known)
+            view = self._scheduler.latest_attempt(name)
+        name = first_id(view) if view else name
         if view is not None and view.sink != self._context.me:
             sink = self._names.name_of(view.sink)
             message = f"the results of {name} are delivered to {sink}; ask the daemon there"
             raise NotFound("result-elsewhere", message)
-        outputs = rows.get(name, {})
+        outputs = self._scheduler.sink.results_of(name)
+        if view is None and not outputs:
+            raise NotFound("unknown-job", f"no job {job!r} here; give its whole id")
         total = view.results if view else next(iter(outputs.values())).shards
         if len(outputs) < total and request.partial == "no":
             if view is not None and view.row.status in (JobStatus.FAILED, JobStatus.CANCELLED):
@@ -339,7 +395,7 @@ class JobsApi:
         # A job that is not replicated has this daemon as its only guardian.
         guardians = self._scheduler.replicator.members_of(view.job) or (self._context.me,)
         return JobSummary(
-            job=view.job,
+            job=first_id(view),
             name=row.spec.name,
             kind=row.spec.kind,
             status=row.status.value,
@@ -357,6 +413,8 @@ class JobsApi:
             replaced=view.replaced,
             guardians=list(map(name, guardians)),
             holders=len({row.holder for row in view.rows if row.holder is not None}),
+            failed=sum(map(view.has_failed, range(view.size))),
+            attempt=attempt_number(view),
         )
 
     def _running(self, view: JobView) -> int:
@@ -378,7 +436,9 @@ class JobsApi:
             running += min(count, beacon.slots if beacon else 1)
         return running
 
-    def _shard(self, spec: JobSpec, shard: ShardView) -> ShardStatus:
+    def _shard(self, view: JobView, shard: ShardView) -> ShardStatus:
+        spec = view.row.spec
+        names = view.row.input_names or ()
         row = shard.row
         return ShardStatus(
             shard=shard.shard,
@@ -396,6 +456,8 @@ class JobsApi:
             message=row.message,
             wall_ms=round(row.wall_ns / MILLISECOND, 3),
             output=row.output,
+            input=names[shard.shard] or None if shard.shard < len(names) else None,
+            failed=view.has_failed(shard.index),
         )
 
     def _report(self, view: JobView, report: ReportJob) -> JsonObject:

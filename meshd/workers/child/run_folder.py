@@ -10,6 +10,7 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any
 
+from meshd.adapters.folder_archive import unpack
 from meshd.core import RunShard
 from meshd.workers.child.shard_blobs import ShardBlobs
 
@@ -103,6 +104,9 @@ class RunFolder:
         if shard.state is not None:
             blobs.copy([shard.state], self.work / "in" / "state")
         for path, cid in shard.files:
+            if path in shard.options.archives:
+                self._unpack(blobs.whole(cid, self.folder), is_command=shard.kind == "command")
+                continue
             file = blobs.copy([cid], self.work / "files" / path)
             if shard.kind != "command":
                 continue
@@ -110,6 +114,12 @@ class RunFolder:
                 file.chmod(0o755)
             if path.partition("/")[0] not in RESERVED_NAMES:
                 _duplicate(file, self.work / path)
+
+    def _unpack(self, archive: Path, *, is_command: bool) -> None:
+        """Unpack an archive of the job's files into `files/` and, for a command, beside it too."""
+        for target in (self.work / "files", *[self.work] * is_command):
+            with archive.open("rb") as source:
+                unpack(source, target, bytes_max=archive.stat().st_size)
 
     def clear(self) -> None:
         """Delete the run's files. The standard folders stay, since removing one can take 4 ms."""
