@@ -27,6 +27,9 @@ from protocols.jobspec import Accelerator
 HOME_VARIABLE = "MESHD_HOME"
 """Environment variable that selects the daemon's home folder."""
 
+JOIN_VARIABLE = "MESHD_JOIN"
+"""Environment variable that gives the token of `meshd up --join`. It is not a setting."""
+
 PREFIX = "MESHD_"
 """Prefix of the environment variables that override settings, as in `MESHD_SLOTS`."""
 
@@ -192,7 +195,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         """Whether the node runs work from other nodes, with `accept_jobs = "auto"` resolved."""
         if self.accept_jobs == "auto":
             return all(
-                _is_loopback(split_address(address)[1]) for address in self.listen + self.announce
+                is_loopback(split_address(address)[1]) for address in self.listen + self.announce
             )
         return self.accept_jobs == "yes"
 
@@ -367,5 +370,6 @@ def _convert(data: dict[str, Any], source: str) -> Config:
         raise InputError("bad-config", f"{source}: {error}") from None
 
 
-def _is_loopback(address: str) -> bool:
+def is_loopback(address: str) -> bool:
+    """Return whether a multiaddr can be reached only from this machine."""
     return address.startswith(("/ip4/127.", "/ip6/::1/", "/dns/localhost/", "/dns4/localhost/"))

@@ -20,6 +20,7 @@ docs/reference/protocol.md.
 | packet port "stream"       | Segment, Datagram, Reset; streams carry the `serve` messages    |
 | stream `/meshd/job/1.0.0`  | Permit, Submit, Status, Result; State, Outputs, Failure         |
 | stream `/meshd/blob/1.0.0` | Permit, Get, Chunk, Kept, Failure                               |
+| stream `/meshd/join/1.0.0` | Join; Certified, Failure                                        |
 
 Each message is encoded as a msgpack array whose first item is a string tag that names its type.
 Decoders check the type and bounds of every field, and raise `ProtocolError` with an error code if a

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import fcntl
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
@@ -114,6 +117,18 @@ class CertificateAuthority:
             raise MeshError("bad-book", message) from None
         return cls(folder, identity, book)
 
+    @classmethod
+    @contextmanager
+    def locked(cls, folder: Path) -> Iterator[CertificateAuthority]:
+        """Load the operator like `open`, and keep other processes from signing during the block.
+
+        Commands that sign at the same time would otherwise use the same serial number.
+        """
+        cls.open(folder)  # This reports a missing or unusable key.
+        with (folder / KEY).open("rb") as key:
+            fcntl.flock(key, fcntl.LOCK_EX)
+            yield cls.open(folder)
+
     def certify(
         self, node: NodeId, site: str, roles: tuple[str, ...], begin: Instant, lifetime_ns: Duration
     ) -> tuple[SignedCertificate, IssuedCertificate]:
@@ -122,6 +137,7 @@ class CertificateAuthority:
         The certificate is valid for `lifetime_ns` from `begin`. Its serial number is saved to disk
         before it is signed.
         """
+        check_claims(site, roles)
         serial = max((issued.serial for issued in self.book.certificates), default=0) + 1
         issued = IssuedCertificate(serial, node, site, roles, begin, begin + lifetime_ns)
         certificates = (*self.book.certificates, issued)
@@ -194,6 +210,19 @@ class CertificateAuthority:
     def _keep(self, book: IssuedCertificates) -> None:
         write_atomically(self.folder / BOOK, msgspec.json.format(msgspec.json.encode(book)))
         self.book = book
+
+
+def check_claims(site: str, roles: tuple[str, ...]) -> None:
+    """Check that a site and roles fit into a certificate.
+
+    Raises:
+        InputError: "usage" if nodes could not read such a certificate.
+    """
+    try:
+        msgspec.convert(["node", "operator", roles, site, 0, 0, 0], Certificate)
+    except msgspec.ValidationError as error:
+        message = f"--site or --role is too long, or there are too many roles: {error}"
+        raise InputError("usage", message) from None
 
 
 def _quoted(text: str) -> str:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import base64
 import binascii
 import tomllib
+from collections.abc import Mapping
+from dataclasses import replace
 from pathlib import Path
 
 import msgspec
@@ -44,10 +46,22 @@ def read_trust(paths: tuple[str, ...], certificate: Path | None) -> TrustPolicy:
     Raises:
         InputError: "bad-trust", "bad-certificate" or "unreadable-file".
     """
+    files = (Path(name).expanduser() for name in paths)
+    policy = parse_trust({str(path): read_user_settings(path) for path in files})
+    own_certificate = read_certificate(certificate) if certificate is not None else None
+    return replace(policy, certificate=own_certificate)
+
+
+def parse_trust(texts: Mapping[str, str]) -> TrustPolicy:
+    """Merge the texts of trust files, keyed by their paths, into a policy without a certificate.
+
+    Raises:
+        InputError: "bad-trust" if a text is not a valid trust file.
+    """
     operators: dict[NodeId, Operator] = {}
     allow: dict[NodeId, None] = {}
-    for path in (Path(name).expanduser() for name in paths):
-        file = _read_file(path)
+    for path, text in texts.items():
+        file = _parse_file(path, text)
         if not (file.operator or file.allow):
             message = f"{path} names no operator, so the mesh would be open to all"
             raise InputError("bad-trust", f"{message}; meshd operator init writes such a file")
@@ -60,18 +74,17 @@ def read_trust(paths: tuple[str, ...], certificate: Path | None) -> TrustPolicy:
             f"the trust files name {len(operators)} operators; at most {OPERATORS_MAX} are allowed"
         )
         raise InputError("bad-trust", message)
-    own_certificate = read_certificate(certificate) if certificate is not None else None
-    return TrustPolicy(tuple(operators.values()), tuple(allow), own_certificate)
+    return TrustPolicy(tuple(operators.values()), tuple(allow))
 
 
-def _read_file(path: Path) -> _TrustFile:
+def _parse_file(path: str, text: str) -> _TrustFile:
     try:
-        return msgspec.convert(tomllib.loads(read_user_settings(path)), _TrustFile)
+        return msgspec.convert(tomllib.loads(text), _TrustFile)
     except (tomllib.TOMLDecodeError, msgspec.ValidationError) as error:
         raise InputError("bad-trust", f"{path}: {error}") from None
 
 
-def _node_id(node: str, path: Path) -> NodeId:
+def _node_id(node: str, path: str) -> NodeId:
     try:
         return parse_node_id(node)
     except InputError as error:

@@ -92,7 +92,12 @@ def _group(help: str, *commands: str) -> typer.Typer:
         rich_markup_mode=None,
     )
     for command in commands:
-        group.command(_name_of(command), cls=_Command, epilog=EPILOG)(_function(command))
+        function = _function(command)
+        name = _name_of(command)
+        # A command with very many options keeps the rest of its help text in a constant.
+        details = getattr(sys.modules[function.__module__], f"{name.upper()}_DETAILS", None)
+        text = details and f"{function.__doc__}\n\n{details}"
+        group.command(name, cls=_Command, help=text, epilog=EPILOG)(function)
     return group
 
 
@@ -197,6 +202,7 @@ GROUPS = {
     "operator": (
         "Manage node certificates and access tokens.",
         "operator.init",
+        "invite.invite",
         "operator.sign",
         "operator.revoke",
         "operator.grant",

@@ -31,7 +31,7 @@ from meshd.client.local_mesh import (
     node_home,
     node_homes,
 )
-from meshd.config import PREFIX, Config, home_folder
+from meshd.config import JOIN_VARIABLE, PREFIX, Config, home_folder
 from protocols.errors import InputError, MeshError
 
 LOCAL_NODES_MAX = 32
@@ -174,6 +174,7 @@ def _check_existing(folder: Path, count: int, slots: int | None) -> None:
 def _environment() -> dict[str, str]:
     """Return the daemons' environment, and warn of each variable that is left out."""
     settings = {PREFIX + key.upper() for key in Config.__struct_fields__ if key not in INHERITED}
+    settings.add(JOIN_VARIABLE)
     for name in sorted(settings & os.environ.keys()):
         print_warning(f"{name} does not apply to the daemons of a local mesh")
     return {name: value for name, value in os.environ.items() if name not in settings}

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import base64
 import os
+import sys
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeAlias
@@ -15,19 +16,22 @@ from typing import Annotated, Any, Literal, TypeAlias
 import msgspec
 import typer
 
-from meshd.adapters.address import in_base58, parse_node_id
+from meshd.adapters.address import in_base58, parse_node_id, validate_address
 from meshd.adapters.terminal import print_json, print_line, print_status
 from meshd.cli.output import Home, Json, print_fields, print_table, split_names, write_file
 from meshd.client.connection import Client
 from protocols.bounds import RECORDS_MAX
 from protocols.errors import InputError, MeshError
-from protocols.types import HOUR, MINUTE, Instant, NodeId
+from protocols.types import HOUR, MINUTE, Duration, Instant, NodeId
 
 FOLDER_VARIABLE = "MESHD_OPERATOR"
 """Environment variable that names the operator's folder if `--operator` is not given."""
 
 BACKDATE_NS = 5 * MINUTE
 """Time by which a new certificate's validity is backdated, to allow for clock skew."""
+
+ID_BYTES_MAX = 1 << 16
+"""Maximum number of bytes of standard input in which a node's id is looked for."""
 
 Right: TypeAlias = Literal["read", "manage", "infer"]
 _RIGHTS: dict[Right, tuple[Right, ...]] = {
@@ -179,9 +183,13 @@ def init(
 
 
 def sign(
-    node: Annotated[
-        str,
-        typer.Argument(help="Id of the node to certify, as printed by `meshd id` on that node."),
+    words: Annotated[
+        list[str],
+        typer.Argument(
+            metavar="NODE",
+            help="Id or address of the node to certify, or everything that `meshd id` prints on "
+            "that node. A dash reads it from standard input.",
+        ),
     ],
     operator: Folder = None,
     site: Site = "",
@@ -202,11 +210,9 @@ def sign(
     from meshd.adapters.trust_files import certificate_text
     from meshd.sky.timescale import format_time
 
-    node = parse_node_id(node)
-    authority = CertificateAuthority.open(folder_of(operator))
-    begin = _instant(at) - BACKDATE_NS
-    length = round(days * 24 * HOUR)
-    record, issued = authority.certify(NodeId(node), site, tuple(role or ()), begin, length)
+    node = _node_in(words)
+    with CertificateAuthority.locked(folder_of(operator)) as authority:
+        record, issued = authority.certify(node, site, tuple(role or ()), *validity(at, days))
     path = out or Path(f"{node}.cert")
     write_file(path, [certificate_text(record).encode()])
     facts = {"node": node, "serial": issued.serial, "site": site}
@@ -220,12 +226,52 @@ def sign(
     )
 
 
+def validity(at: str | None, days: float) -> tuple[Instant, Duration]:
+    """Return the start and the length of a new certificate's validity, from --at and --days."""
+    return _instant(at) - BACKDATE_NS, round(days * 24 * HOUR)
+
+
+def _node_in(words: Sequence[str]) -> NodeId:
+    """Return the one node that the output of `meshd id` names, with or without --json or --address.
+
+    Raises:
+        InputError: "bad-node-id" unless all ids and addresses are those of the same node, or
+            "bad-address" or "address-without-id" for an invalid address.
+    """
+    text = " ".join(words)
+    if text == "-":
+        text = sys.stdin.buffer.read(ID_BYTES_MAX).decode("utf-8-sig", "replace")
+    if text.lstrip().startswith("{"):
+        try:
+            identity = msgspec.json.decode(text, type=_Identity)
+        except msgspec.DecodeError as error:
+            message = f"this is not the output of `meshd id --json`: {error}"
+            raise InputError("bad-node-id", message) from None
+        text = " ".join([identity.id, *identity.addresses])
+    nodes = {
+        validate_address(word)[0] if "/" in word or ":" in word else parse_node_id(word)
+        for word in text.split() or [""]
+    }
+    if len(nodes) > 1:
+        message = f"{len(nodes)} different nodes are named ({', '.join(sorted(nodes))})"
+        raise InputError("bad-node-id", f"{message}; run the command once for each")
+    return nodes.pop()
+
+
+class _Identity(msgspec.Struct):
+    """The keys of `meshd id --json` that identify a node."""
+
+    id: str
+    addresses: tuple[str, ...] = ()
+
+
 def revoke(
     which: Annotated[
-        str,
+        list[str],
         typer.Argument(
-            help="Serial number of a certificate, or the id of a node to revoke all of its "
-            "certificates."
+            metavar="WHICH",
+            help="Serial number of a certificate, or a node as for `meshd operator sign`, to "
+            "revoke all of its certificates.",
         ),
     ],
     operator: Folder = None,
@@ -242,8 +288,10 @@ def revoke(
     """
     from meshd.adapters.certificate_authority import CertificateAuthority
 
-    authority = CertificateAuthority.open(folder_of(operator))
-    record, revoked = authority.revoke(in_base58(which), _instant(at))
+    is_one_name = len(which) == 1 and which[0].isalnum()
+    name = in_base58(which[0]) if is_one_name else _node_in(which)
+    with CertificateAuthority.locked(folder_of(operator)) as authority:
+        record, revoked = authority.revoke(name, _instant(at))
     published = True
     try:
         publish_records(Client(home), [record])

@@ -225,9 +225,9 @@ def _publish_as(folder: Path, client: Client, at: str, documents: dict[str, str]
     now = parse_time(client.get("/v1/status")["mission_time"])
     effective_at = parse_time(at, now)
     loaded = sky_from_documents([Document(name, text) for name, text in documents.items()]).newest()
-    authority = CertificateAuthority.open(folder.expanduser().absolute())
-    orbits = orbits_of(loaded.sky.elements, effective_at)
-    records = authority.sign_statements(orbits, now, ORBIT_TTL_NS)
+    with CertificateAuthority.locked(folder.expanduser().absolute()) as authority:
+        orbits = orbits_of(loaded.sky.elements, effective_at)
+        records = authority.sign_statements(orbits, now, ORBIT_TTL_NS)
     publish_records(client, records)
     return {
         "at": format_time(effective_at),

@@ -22,7 +22,7 @@ from meshd.cli.config import describe_remembered, remember
 from meshd.cli.detach import fork_daemon
 from meshd.cli.output import OPEN_WARNING, Home, Json, Stations
 from meshd.client.connection import Client
-from meshd.config import LISTS, Config, home_folder, load_config, read_settings
+from meshd.config import JOIN_VARIABLE, LISTS, Config, home_folder, load_config, read_settings
 from meshd.intake.places import split_places
 from meshd.watchdog import Watchdog
 from protocols.errors import MeshError
@@ -35,6 +35,15 @@ POLL_S = 0.05
 
 WAIT_VARIABLE = "MESHD_WAIT_FOR_CLOCK"
 """Environment variable that enables `--wait-for-clock`. Units from `meshd unit` set it."""
+
+
+UP_DETAILS = """\
+Settings given as flags are saved for the next start (see `meshd config show`), except for
+--record, --epoch, --speed and --upsets. With --join, the mesh's operator, the node's certificate
+and a bootstrap address are saved, but the token is not.
+
+Example: meshd up --name alice --detach"""
+"""The help text of `meshd up` after its first line."""
 
 
 def _flag(*names: str, help: str) -> Any:
@@ -283,6 +292,16 @@ RecordMaxFlag = Annotated[
         "--record-max-mb", help="File size at which --record stops recording, in MB. Default: 1024."
     ),
 ]
+JoinFlag = Annotated[
+    Text,
+    typer.Option(
+        "--join",
+        metavar="TOKEN",
+        envvar=JOIN_VARIABLE,
+        help="Join a closed mesh with a token from `meshd operator invite`. A dash reads the token "
+        "from standard input, which hides it from other users of this machine.",
+    ),
+]
 WaitFlag = Annotated[
     bool,
     typer.Option(
@@ -343,20 +362,30 @@ def up(
     log_json: LogJsonFlag = None,
     record: RecordFlag = None,
     record_max_mb: RecordMaxFlag = None,
+    join: JoinFlag = None,
     wait_for_clock: WaitFlag = False,
     new_store: NewStoreFlag = False,
     detach: DetachFlag = False,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """Start a daemon, which runs until Ctrl-C or `meshd down`.
-
-    Settings given as flags are saved for the next start (see `meshd config show`), except for
-    --record, --epoch, --speed and --upsets.
-
-    Example: meshd up --name alice --detach
-    """
+    """Start a daemon, which runs until Ctrl-C or `meshd down`."""
+    if join is not None:
+        return _join(home, join, context.params)
     _start(home, _flags(context.params), wait_for_clock, new_store, detach, json)
+
+
+def _join(home: Path | None, token: str, parameters: dict[str, Any]) -> None:
+    """Redeem a join token, and then start the daemon with the other options."""
+    from meshd.cli.join import join_and_start  # imports trio
+
+    folder = home_folder(home)
+    flags = _flags(parameters)
+    _check_new_addresses(flags["listen"] or (), folder)
+    check_space(folder)
+    names = ("wait_for_clock", "new_store", "detach", "json")
+    switches = ["--" + name.replace("_", "-") for name in names if parameters[name]]
+    join_and_start(folder, token, flags, switches)
 
 
 def _start(

@@ -82,7 +82,8 @@ class Mesh:
 
     Args:
         home: The daemon's home folder. If None, the client uses the shared API at `$MESHD_DAEMON`
-            if that is set, otherwise the daemon in `$MESHD_HOME` or in the default home.
+            if that is set, otherwise the daemon in `$MESHD_HOME` or in the default home. If none
+            runs there, it uses the first daemon of `meshd local up`.
     """
 
     def __init__(self, home: Path | None = None) -> None:

@@ -21,6 +21,7 @@ from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.daemon.handlers.dashboard import DashboardApi
 from meshd.daemon.handlers.endpoint import EndpointApi
 from meshd.daemon.handlers.events import EventLog
+from meshd.daemon.handlers.invitations import INVITATIONS_MAX, InvitationsApi
 from meshd.daemon.handlers.job_placement import PlacementApi
 from meshd.daemon.handlers.jobs import JobsApi
 from meshd.daemon.handlers.letters import LettersApi
@@ -45,8 +46,13 @@ class DaemonApi:
     """The request handlers of one daemon, created once its libp2p links have started."""
 
     def __init__(
-        self, context: DaemonContext, links: Libp2pLinks, restarter: Restarter | None = None
+        self,
+        context: DaemonContext,
+        links: Libp2pLinks,
+        invitations: InvitationsApi,
+        restarter: Restarter | None,
     ) -> None:
+        self.invitations = invitations
         self.events = EventLog(context)
         self.nodes = NodesApi(context, links, self.events, lambda: self.shutdown.is_stopping)
         self.metrics = MetricsCollector(context, links, self.events)
@@ -169,6 +175,19 @@ OPERATIONS = (
         "/v1/faults",
         "Fail or restore a node or link in an emulated mesh",
         SceneApi.set_fault,
+    ),
+    Operation(
+        "POST",
+        "/v1/invitations/{invitation}",
+        "Stream the requests of new nodes that redeem an invitation",
+        InvitationsApi.wait,
+        waits=Waits(places=INVITATIONS_MAX),
+    ),
+    Operation(
+        "POST",
+        "/v1/invitations/{invitation}/reply",
+        "Send a new node its certificate, or a refusal",
+        InvitationsApi.reply,
     ),
     Operation("GET", "/v1/peers", "List the links that are up", NodesApi.peers),
     Operation("GET", "/v1/nodes", "List the known nodes", NodesApi.nodes),

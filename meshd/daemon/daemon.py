@@ -45,6 +45,7 @@ from meshd.daemon.context import DaemonContext, LightDelay
 from meshd.daemon.driver import Driver, NodePorts
 from meshd.daemon.element_updates import read_updates
 from meshd.daemon.handlers.clients import ClientsApi
+from meshd.daemon.handlers.invitations import InvitationsApi
 from meshd.daemon.laboratory import Laboratory
 from meshd.daemon.listeners import Listeners
 from meshd.daemon.machine_watch import watch_addresses, watch_clock
@@ -181,6 +182,7 @@ class Daemon:
         restarter: Restarter | None = None,
     ) -> None:
         self.restarter = restarter
+        self.invitations = InvitationsApi()
         self.home = home
         self.config = config
         self.shared = shared
@@ -273,7 +275,7 @@ class Daemon:
             laboratory=shared.laboratory,
             stop=self.stop,
         )
-        self.requests = ClientRequests(ClientsApi(self.context))
+        self.requests = ClientRequests(ClientsApi(self.context), join=self.invitations.join)
 
     def _node_config(self) -> NodeConfig:
         """Build the node's configuration from the daemon's settings and trust files.
@@ -335,7 +337,7 @@ class Daemon:
         """Start all tasks and servers, wait for `stop`, then drain and leave the mesh."""
         async with trio.open_nursery() as nursery:
             await self._start_links(nursery)
-            self.api = api = DaemonApi(self.context, self.links, self.restarter)
+            self.api = api = DaemonApi(self.context, self.links, self.invitations, self.restarter)
             self.driver.on_notification = api.events.on_notification
             ports = NodePorts(
                 clock=self.shared.node_clock(self),

@@ -268,6 +268,22 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A trust file cannot be read, or two trust files conflict.",
             "Fix the file and line that the message names.",
         ),
+        "bad-token": (
+            "The join token is incomplete, mistyped or not that of the invitation.",
+            "Copy the whole token that `meshd operator invite` printed.",
+        ),
+        "unknown-invitation": (
+            "The join token has been used, or its `meshd operator invite` has ended.",
+            "Get a new token, and keep that command running until the node has joined.",
+        ),
+        "invitation-expired": (
+            "The join token was not used in time.",
+            "Run `meshd operator invite` again, with more `--minutes` if necessary.",
+        ),
+        "invitation-exists": (
+            "Another client already waits for the same invitation.",
+            "Create an invitation with a new secret.",
+        ),
         "no-operator": (
             "The folder does not contain an operator.",
             "Create one with `meshd operator init`.",

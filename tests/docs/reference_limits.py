@@ -224,6 +224,13 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "",
             "watchers-full",
         ),
+        Limit(
+            "invitations that wait at one daemon",
+            "meshd.daemon:INVITATIONS_MAX",
+            "",
+            "watchers-full",
+        ),
+        Limit("daemons of `meshd local up`", "meshd.cli:LOCAL_NODES_MAX", "", "usage"),
         Limit("events retained for `meshd events`", "meshd.daemon:ROWS_MAX"),
         Limit("concurrent requests from libp2p clients", "meshd.adapters:REQUESTS_MAX", "", "busy"),
         Limit(

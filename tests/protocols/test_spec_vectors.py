@@ -26,7 +26,7 @@ from meshd.adapters.packet_auth import PairwiseMac
 from meshd.trust.certificates import seal, verify_certificate
 from meshd.trust.policy import Operator, TrustPolicy
 from protocols import certificate as certificates
-from protocols import client, receipt, record, serve, stream
+from protocols import client, join, receipt, record, serve, stream
 from protocols.certificate import Certificate, SignedCertificate, decode_certificate
 from protocols.forward import MAC_BYTES, Packet, covered, is_authentic
 from protocols.frame import FrameDecoder, encode_frame
@@ -53,6 +53,7 @@ CODECS = (
         protocols.PARCEL,
     ),
     *(protocols.JOB_STREAM, protocols.BLOB_STREAM, stream.STREAM, serve.SERVE),
+    join.JOIN_STREAM,
 )
 """The codecs of all channels that the specification describes."""
 
@@ -100,7 +101,7 @@ def kinds() -> dict[str, Any]:
             protocols.LetterMessage,
         ),
         *(protocols.JobStreamMessage, protocols.BlobStreamMessage),
-        *(stream.StreamMessage, serve.ServeMessage),
+        *(stream.StreamMessage, serve.ServeMessage, join.JoinStreamMessage),
     )
     alone = (protocols.Undelivered, protocols.Parcel)
     in_unions = [kind for union in (protocols.LinkMessage, *messages) for kind in union.__args__]
@@ -254,6 +255,15 @@ def test_tags_and_marks_are_as_documented() -> None:
     digest, listing = (plain(VECTORS[name][0]) for name in ("digest", "listing"))
     assert [mark for _, _, mark in listing[3]] == marks
     assert digest[1] == [[0, 0, len(marks), sum(marks) % (1 << 63)]]
+
+
+def test_a_join_is_authenticated_as_documented() -> None:
+    _, invitation, node, site, proof = plain(VECTORS["join"][0])
+    secret = bytes(range(32))
+    assert invitation == hmac.digest(secret, b"meshd/invitation/1\n", "sha256")[:16].hex()
+    message = b"meshd/join/1\n" + msgspec.msgpack.encode([node, site])
+    assert proof == hmac.digest(secret, message, "sha256")
+    assert join.join_request(secret, node, site) == join.Join(invitation, node, site, proof)
 
 
 def test_protocol_id_and_version() -> None:

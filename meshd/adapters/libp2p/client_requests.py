@@ -1,4 +1,4 @@
-"""Serves the job and blob requests that clients send over libp2p, one request per stream.
+"""Serves the job, blob and join requests that clients send over libp2p, one request per stream.
 
 A client is not a node of the mesh: it has only a key, and possibly a capability token. Requests are
 limited in number and duration, and every refusal carries an error code. Like `stream.py`, this
@@ -12,6 +12,7 @@ from collections import Counter, deque
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, Protocol, TypeAlias
 
 import trio
@@ -37,6 +38,7 @@ from protocols.client import (
 )
 from protocols.errors import MeshError, ProtocolError
 from protocols.frame import FrameDecoder, encode_frame
+from protocols.join import JOIN_PROTOCOL, JOIN_STREAM, Certified, Join
 from protocols.types import SECOND, Cid, NodeId
 
 REQUESTS_MAX = 64
@@ -78,6 +80,10 @@ class ClientBackend(Protocol):
     ) -> Kept: ...
 
 
+JoinHandler: TypeAlias = Callable[[Join, NodeId], Awaitable[Certified | Failure]]
+"""A function that answers a request to join, given the id of the peer that sent it."""
+
+
 @dataclass(frozen=True, slots=True)
 class RequestLimits:
     """Limits on the concurrency and duration of client requests. Times are seconds on
@@ -100,7 +106,12 @@ class ClientRequests:
     `ClientBackend`.
     """
 
-    def __init__(self, service: ClientBackend, limits: RequestLimits | None = None) -> None:
+    def __init__(
+        self,
+        service: ClientBackend,
+        limits: RequestLimits | None = None,
+        join: JoinHandler | None = None,
+    ) -> None:
         self._service = service
         self._limits = limits or RequestLimits()
         self._running: Counter[NodeId] = Counter()
@@ -109,6 +120,8 @@ class ClientRequests:
             JOB_PROTOCOL: (JOB_STREAM, self._job),
             BLOB_PROTOCOL: (BLOB_STREAM, self._blob),
         }
+        if join is not None:
+            self._answers[JOIN_PROTOCOL] = (JOIN_STREAM, partial(_answer_join, join))
 
     @property
     def protocols(self) -> tuple[str, ...]:
@@ -244,6 +257,14 @@ class _Exchange:
 
 
 Answer: TypeAlias = Callable[[_Exchange, ClientIdentity, Any], Awaitable[None]]
+
+
+async def _answer_join(
+    join: JoinHandler, exchange: _Exchange, caller: ClientIdentity, request: Any
+) -> None:
+    if not isinstance(request, Join):
+        raise _unexpected(request)
+    await exchange.send(await join(request, caller.peer))
 
 
 async def _read_chunks(first: Chunk, exchange: _Exchange) -> AsyncGenerator[bytes, None]:

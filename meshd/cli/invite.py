@@ -1,0 +1,221 @@
+"""The `meshd operator invite` command, which certifies the one node that redeems its token."""
+
+from __future__ import annotations
+
+import secrets
+import sys
+import time
+from base64 import b64decode
+from collections.abc import Callable, Iterator
+from contextlib import closing, nullcontext
+from itertools import chain
+from pathlib import Path
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
+
+from meshd.adapters.address import split_address
+from meshd.adapters.terminal import (
+    live_progress,
+    print_json,
+    print_line,
+    print_status,
+    print_warning,
+)
+from meshd.cli.operator import At, Days, Folder, Roles, Site, folder_of, validity
+from meshd.cli.output import Home, Json, format_duration
+from meshd.client.connection import Client
+from meshd.config import is_loopback
+from protocols.bounds import ADDRESSES_MAX
+from protocols.client import Failure
+from protocols.errors import InputError, MeshError, NotFound
+from protocols.join import JOIN_STREAM, SECRET_BYTES, Certified, Join, invitation_id
+from protocols.types import MINUTE, SECOND
+
+if TYPE_CHECKING:
+    from meshd.trust.invitations import JoinToken
+
+Minutes = Annotated[
+    float,
+    typer.Option(
+        "--minutes", min=0.01, max=10_080, help="Time until the token expires, in minutes."
+    ),
+]
+Addresses = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--address",
+        help="Address at which the new node reaches this daemon, as HOST:PORT or a multiaddr. Can "
+        "be repeated. Default: the addresses that the daemon announces.",
+    ),
+]
+
+
+def invite(
+    operator: Folder = None,
+    minutes: Minutes = 15.0,
+    address: Addresses = None,
+    site: Site = "",
+    role: Roles = None,
+    days: Days = 365.0,
+    at: At = None,
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Print a single-use token with which a new node joins the mesh.
+
+    The command waits at a running daemon of the mesh until a node runs `meshd up --join TOKEN`, and
+    then signs that node's certificate. Keep the token secret. It becomes useless as soon as this
+    command ends, whether by use, expiry or Ctrl-C.
+
+    Example: meshd operator invite --operator acme --minutes 60
+    """
+    from meshd.adapters.certificate_authority import CertificateAuthority, check_claims
+
+    folder = folder_of(operator)
+    roles = tuple(role or ())
+    check_claims(site, roles)
+    client = Client(home)
+    token = _create_token(client, folder, address or [], minutes, validity(at, days))
+    with closing(client.lines_of(f"/v1/invitations/{invitation_id(token.secret)}")) as stream:
+        try:
+            first = next(stream)  # The token works from now on.
+        except NotFound as error:
+            message = "this daemon is too old to relay invitations; start it with this release"
+            raise NotFound(error.code, message) from None
+        _print_token(token, json)
+        request = _await_request(client, chain([first], stream), token, site)
+        with CertificateAuthority.locked(folder) as authority:
+            sealed, issued = authority.certify(request.node, site, roles, *validity(at, days))
+        if not _reply(client, token, request, Certified(sealed)):
+            message = f"{request.node} disconnected before it got certificate {issued.serial}"
+            raise MeshError("dial-closed", f"{message}; invite it again")
+    _print_certified(request, issued.serial, issued.not_after, json)
+
+
+def _create_token(
+    client: Client, folder: Path, given: list[str], minutes: float, valid: tuple[int, int]
+) -> JoinToken:
+    """Create a token, after checking that the daemon would accept the node that redeems it.
+
+    Args:
+        given: The addresses given with --address.
+        valid: The start and the length of the certificate's validity period.
+    """
+    from meshd.adapters.certificate_authority import CARD, CertificateAuthority
+    from meshd.adapters.trust_files import parse_trust
+    from meshd.adapters.user_files import read_user_settings
+    from meshd.sky.timescale import parse_time
+    from meshd.trust.invitations import JoinToken
+
+    operator = CertificateAuthority.open(folder).id
+    trust = read_user_settings(folder / CARD)
+    policy = parse_trust({str(folder / CARD): trust})
+    if not policy.trusts(operator):
+        raise InputError("bad-trust", f"{folder / CARD} does not name its operator, {operator}")
+    status = client.get("/v1/status")
+    _check_daemon(status, operator, folder / CARD)
+    if policy.allow or status["trust"]["allow"]:
+        print_warning("nodes with an `allow` list refuse the new node until you add its id there")
+    if not valid[0] <= parse_time(status["mission_time"]) < sum(valid):
+        message = f"the certificate would not be valid at the mesh's time, {status['mission_time']}"
+        raise InputError("bad-time", f"{message}; give that time with --at")
+    expires_at = time.time_ns() + round(minutes * MINUTE)
+    return JoinToken(
+        trust, secrets.token_bytes(SECRET_BYTES), _addresses(status, given), expires_at
+    )
+
+
+def _check_daemon(status: dict[str, Any], operator: str, card: Path) -> None:
+    """Refuse a daemon that would not link with a node that this operator has certified."""
+    trust = status["trust"]
+    own = trust["certificate"]
+    if own is None or own["operator"] != operator:
+        how = f"meshd operator sign {status['id']} --out {status['home']}/node.cert"
+        message = (
+            f"the new node would refuse {status['name']}, which this operator has not certified"
+        )
+        advice = f"run `{how}`, `meshd config set trust {card}` and `meshd restart`"
+        raise MeshError("no-certificate", f"{message}; {advice}")
+    if not trust["open"] and operator not in (each["id"] for each in trust["operators"]):
+        message = f"{status['name']} does not trust this operator; start it with --trust {card}"
+        raise MeshError("not-trusted", message)
+
+
+def _addresses(status: dict[str, Any], given: list[str]) -> tuple[str, ...]:
+    """Return the daemon's addresses for a token, and warn if no other machine can use them."""
+    if len(given) > ADDRESSES_MAX:
+        raise InputError("usage", f"give --address at most {ADDRESSES_MAX} times")
+    addresses = []
+    for text in given or status["addresses"][:ADDRESSES_MAX]:
+        node, where = split_address(text)
+        if node not in (None, status["id"]):
+            raise InputError("id-mismatch", f"{text} is not an address of {status['name']}")
+        addresses.append(f"{where}/p2p/{status['id']}")
+    if not given and all(map(is_loopback, addresses)):
+        print_warning(
+            f"{status['name']} listens only on loopback, so the token works only on this machine; "
+            "for others, run `meshd config set listen 0.0.0.0:4001` and `meshd restart`"
+        )
+    return tuple(addresses)
+
+
+def _print_token(token: JoinToken, json: bool) -> None:
+    from meshd.sky.timescale import format_time
+    from meshd.trust.invitations import format_token
+
+    until = format_time(token.expires_at)
+    if json:
+        print_json({"token": format_token(token), "expires_at": until})
+    else:
+        print_line(format_token(token))
+    sys.stdout.flush()
+    print_status(
+        "on the new node, run: meshd up --detach --join TOKEN",
+        f"waiting until the token is used or expires at {until}; Ctrl-C cancels it",
+    )
+
+
+def _await_request(client: Client, updates: Iterator[Any], token: JoinToken, site: str) -> Join:
+    """Refuse invalid requests until a valid one arrives, and return that one.
+
+    Raises:
+        MeshError: "invitation-expired", or "daemon-gone" if the daemon stops first.
+    """
+    from meshd.trust.invitations import join_refusal
+
+    with live_progress(_time_left(token)) if sys.stderr.isatty() else nullcontext():
+        for update in updates:
+            now = time.time_ns()
+            request = update["request"] and JOIN_STREAM.decode(b64decode(update["request"]))
+            if isinstance(request, Join):
+                refusal = join_refusal(request, token, site, now)
+                if refusal is None:
+                    return request
+                print_warning(f"refused {request.node}: {refusal.message}")
+                _reply(client, token, request, refusal)
+            if now >= token.expires_at:
+                message = "the token has expired unused; allow more time with --minutes"
+                raise MeshError("invitation-expired", message)
+    raise MeshError("daemon-gone", "the daemon has stopped, which cancels the token")
+
+
+def _time_left(token: JoinToken) -> Callable[[], str]:
+    return lambda: f"{format_duration(max(0, token.expires_at - time.time_ns()) / SECOND)} left"
+
+
+def _reply(client: Client, token: JoinToken, request: Join, response: Certified | Failure) -> bool:
+    """Send a response through the daemon, and return whether the node was still waiting."""
+    path = f"/v1/invitations/{invitation_id(token.secret)}/reply"
+    answer = client.post(path, node=request.node, response=JOIN_STREAM.encode(response))
+    return bool(answer["relayed"])
+
+
+def _print_certified(request: Join, serial: int, not_after: int, json: bool) -> None:
+    from meshd.sky.timescale import format_time
+
+    until = format_time(not_after)
+    if json:
+        print_json({"node": request.node, "serial": serial, "site": request.site, "until": until})
+    else:
+        print_status(f"certified {request.node} (serial {serial}) until {until}")

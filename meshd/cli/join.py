@@ -1,0 +1,149 @@
+"""Implements `meshd up --join`: redeems a token for a certificate, then starts the daemon.
+
+The daemon runs in a new process image, whose command line and environment do not contain the token.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import trio
+import typer
+
+from meshd.adapters.address import validate_address
+from meshd.adapters.atomic_file import write_atomically
+from meshd.adapters.home_lock import HomeLock
+from meshd.adapters.identity import Identity, load_or_create, verify
+from meshd.adapters.libp2p.slim_import import import_libp2p
+from meshd.adapters.lost_store import check_store_exists
+from meshd.adapters.processes import replace_process
+from meshd.adapters.terminal import print_status, print_warning, working
+from meshd.adapters.trust_files import CERTIFICATE, certificate_text, parse_trust
+from meshd.cli.config import remember
+from meshd.cli.detach import POLL_S
+from meshd.client.connection import Client
+from meshd.config import JOIN_VARIABLE, Config, load_config, up_command
+from meshd.sky.timescale import format_time
+from meshd.trust.certificates import verify_certificate
+from meshd.trust.invitations import JoinToken, parse_token
+from protocols.certificate import SignedCertificate
+from protocols.errors import InputError, MeshError
+from protocols.join import join_request
+
+LINK_S = 30.0
+"""Time for which `meshd up --join --detach` waits for the new daemon's first link."""
+
+TOKEN_BYTES_MAX = 1 << 17
+"""Maximum number of bytes that `--join -` reads from standard input."""
+
+
+def join_and_start(home: Path, text: str, flags: Mapping[str, Any], switches: list[str]) -> None:
+    """Obtain a certificate, save the settings of the mesh, and run `meshd up` without the token.
+
+    Args:
+        text: The token, or "-" to read it from standard input.
+        flags: The other settings that were given to `meshd up`.
+        switches: The options of `meshd up` that are not settings, such as "--detach".
+    """
+    token = _read_token() if text == "-" else parse_token(text)
+    if flags["certificate"]:
+        raise InputError("usage", "--join obtains a certificate, so omit --certificate")
+    policy = parse_trust({"the join token": token.trust})
+    if policy.open:
+        raise InputError("bad-token", "the join token names no operator")
+    trust = home / f"operator-{policy.operators[0].id[-8:]}.toml"
+    trusted = load_config(home, {**flags, "api": ""}).trust  # --api is valid only with --trust.
+    given = {**flags, "trust": list(dict.fromkeys([*trusted, str(trust)]))}
+    config = load_config(home, given)
+    with HomeLock(home):  # Everything that can be checked is checked before the token is spent.
+        if "--new-store" not in switches:
+            check_store_exists(home)
+        identity = load_or_create(home / "identity.key")
+        address, sealed = _redeem(token, identity, _site_of(config))
+        serial = verify_certificate(sealed, identity.node_id, policy, verify).serial
+        write_atomically(trust, token.trust.encode(), 0o644)
+        write_atomically(home / CERTIFICATE, certificate_text(sealed).encode(), 0o644)
+        joined = {
+            "trust": given["trust"],
+            "certificate": str(home / CERTIFICATE),
+            "bootstrap": list(dict.fromkeys([address, *config.bootstrap])),
+        }
+        # Save these now, so that a plain `meshd up` joins the mesh if this start fails.
+        remember(home, load_config(home, {**flags, **joined}), joined, warn=False)
+    name = policy.operators[0].name or policy.operators[0].id
+    print_status(f"certified by {name} (serial {serial}); later starts need no token")
+    _start(home, [*up_command(home, {**flags, **joined}), *switches], address)
+
+
+def _read_token() -> JoinToken:
+    """Read a token from standard input. At a terminal, it is one line that is not echoed.
+
+    Reading stops at the end of the token, because `meshd operator invite` keeps its pipe open.
+    """
+    if sys.stdin.isatty():
+        return parse_token(typer.prompt("token", hide_input=True, err=True))
+    data = b""
+    while line := sys.stdin.buffer.readline(TOKEN_BYTES_MAX - len(data)):
+        data += line
+        with suppress(InputError):
+            return parse_token(data.decode("utf-8-sig", "replace"))
+    return parse_token(data.decode("utf-8-sig", "replace"))
+
+
+def _site_of(config: Config) -> str:
+    """Return the name that the node's satellite or ground station has in the contact plan."""
+    if not config.site:
+        return ""
+    from meshd.daemon.planner import plan_source_of  # imports the router
+    from meshd.sky.places import site_in
+
+    source = plan_source_of(config)
+    assert source is not None
+    return source.sky.names[site_in(source.sky, config.satellite or config.city)]
+
+
+def _redeem(token: JoinToken, identity: Identity, site: str) -> tuple[str, SignedCertificate]:
+    """Ask for a certificate, and return it with the address at which the daemon answered."""
+    import_libp2p()
+    from meshd.adapters.libp2p.join import request_certificate
+
+    request = join_request(token.secret, identity.node_id, site)
+    try:
+        with working("asking the operator for a certificate"):
+            outcome = trio.run(request_certificate, identity, token.addresses, request)
+    except* KeyboardInterrupt:
+        raise KeyboardInterrupt from None
+    if not isinstance(outcome, MeshError):
+        return outcome[0], outcome[1].certificate
+    # The operator's clock decides. This machine's clock only explains a refusal.
+    if outcome.code == "unknown-invitation" and time.time_ns() >= token.expires_at:
+        message = f"the join token expired at {format_time(token.expires_at)}; ask for a new one"
+        raise MeshError("invitation-expired", message)
+    raise outcome
+
+
+def _start(home: Path, command: list[str], address: str) -> None:
+    """Run `meshd up`. If it detaches, wait until the daemon has linked to the mesh."""
+    environment = {name: value for name, value in os.environ.items() if name != JOIN_VARIABLE}
+    if "--detach" not in command:
+        replace_process(command, environment)
+    if code := subprocess.run(command, env=environment, check=False).returncode:
+        print_status("this node is certified: correct the error, and run meshd up without --join")
+        raise typer.Exit(code)
+    client = Client(home)
+    node, _ = validate_address(address)
+    deadline = time.monotonic() + LINK_S
+    with working("linking to the mesh"):
+        while time.monotonic() < deadline and not client.get("/v1/status")["refused_by"]:
+            known = [row for row in client.get("/v1/nodes") if row["node"] == node]
+            if known and known[0]["reachable"]:
+                return print_status(f"joined the mesh through {known[0]['name']}")
+            time.sleep(POLL_S)
+    print_warning("the daemon is up, but has not linked to the mesh yet; see: meshd doctor")
