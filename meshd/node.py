@@ -42,10 +42,14 @@ from meshd.core import (
     LinkLost,
     LinkReady,
     LinkUp,
+    LivenessHinted,
     Machine,
     MessageReceived,
     ModelsChanged,
+    NodeForgotten,
+    NodeLocated,
     Note,
+    PathFound,
     PayloadAccepted,
     PayloadArrived,
     PayloadLost,
@@ -53,6 +57,7 @@ from meshd.core import (
     Persist,
     PieceWritten,
     PlanLoaded,
+    PresenceCarried,
     Publish,
     RecordsLoaded,
     ReportJob,
@@ -81,19 +86,23 @@ from meshd.forwarding.echo import Echo
 from meshd.forwarding.forwarder import Forwarder
 from meshd.forwarding.neighbours import Neighbours
 from meshd.gossip.gossip import Gossip
+from meshd.gossip.scope import scope_of
 from meshd.jobs.receipts import ReceiptSigner
 from meshd.jobs.scheduler import Scheduler
 from meshd.jobs.services import Services
 from meshd.jobs.shard_runner import WorkPolicy
 from meshd.letters.letters import Letters
 from meshd.membership.membership import PRESENCE_TTL_NS, Membership
+from meshd.routing.lattice_router import LatticeRouter, SourceKeys
+from meshd.routing.lattice_spec import LatticeSpec
+from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from meshd.stored_rows import check_rows
 from meshd.trust.policy import TrustPolicy
 from meshd.trust.trust import Trust
 from protocols.bounds import ADDRESSES_MAX
 from protocols.features import DRAINED, MODEL, NODE_FEATURES
-from protocols.forward import Accepted, Authenticator, ExtendedPacket, Packet, Refused
+from protocols.forward import Accepted, Authenticator, ExtendedPacket, Packet, Refused, RoutedPacket
 from protocols.gossip import Ask, Digest, Have, Listing, Records
 from protocols.link import Instance
 from protocols.record import Presence, Signer, Verifier
@@ -141,6 +150,8 @@ class NodeConfig:
     """
     features: tuple[str, ...] = NODE_FEATURES
     """The names of the optional protocol features that the node advertises."""
+    lattice: LatticeSpec | None = None
+    """The lattice that the node is in, or None if it routes by contact plans."""
 
     def presence(self, addresses: tuple[str, ...]) -> Presence:
         """Return the presence statement, by which the node describes itself to the mesh."""
@@ -151,6 +162,13 @@ class NodeConfig:
         return Presence(
             self.name, self.site, addresses, idle, certificate, self.labels, slot_w, self.features
         )
+
+
+def work_at(spec: LatticeSpec, site: str, work: WorkPolicy) -> WorkPolicy:
+    """Return the work policy of a node at a lattice site. A relay takes no work from others."""
+    lattice = spec.lattice
+    is_relay = bool(site) and lattice.is_relay(lattice.index_of(site))
+    return replace(work, remote=False) if is_relay else work
 
 
 class Node:
@@ -183,7 +201,7 @@ class Node:
         self.set_aside: tuple[str, ...] = ()
         self._revision = revision
         me = config.node
-        self.router = Router(me, config.pace)
+        self.router = self._new_router(signer, verifier)
         self.trust = Trust(me, config.trust, verifier)
         self.neighbours = Neighbours(
             me, config.name, self.router, self.trust, config.beat_ns, config.instance, revision
@@ -191,9 +209,9 @@ class Node:
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
         self.forwarder = Forwarder(me, self.router, self.neighbours, authenticator, revision)
         self.membership = Membership(me, self.router)
-        self.gossip = Gossip(
-            me, rng, signer, verifier, self.trust, self.router.local_health, revision
-        )
+        health = self.router.local_health
+        scope = scope_of(self.router)
+        self.gossip = Gossip(me, rng, signer, verifier, self.trust, health, revision, scope)
         self.blobs = Blobs(me, self.router, revision)
         self.letters = Letters(me, self.router, revision)
         receipts = ReceiptSigner(me, signer, verifier, self.blobs.pins.take_byte_hops)
@@ -220,6 +238,13 @@ class Node:
         self._commits = False
         """Whether the event being handled has produced a `Persist` effect so far."""
 
+    def _new_router(self, signer: Signer, verifier: Verifier) -> Router:
+        config = self.config
+        if config.lattice is None:
+            return PlanRouter(config.node, config.pace)
+        keys = SourceKeys(signer, verifier, lambda: self.gossip.presence(config.node))
+        return LatticeRouter(config.node, config.site, config.lattice.lattice, keys, config.pace)
+
     def _table(self, echo: Machine) -> _Subscribers:
         """Return the machines that receive each type of event, in the order of delivery.
 
@@ -238,6 +263,7 @@ class Node:
         return {
             Started: (
                 self.trust,
+                self.router,
                 self.membership,
                 self.gossip,
                 self.blobs,
@@ -257,6 +283,8 @@ class Node:
                 self.scheduler,
             ),
             PlanLoaded: (self.router, self.membership, self.neighbours),
+            PathFound: (self.router, self.forwarder),
+            **dict.fromkeys((LivenessHinted, NodeLocated), (self.router,)),
             AddressesChanged: (self.neighbours,),
             SkyRulesChanged: (self.neighbours,),
             ModelsChanged: (),  # only changes the presence, which `handle` republishes
@@ -274,8 +302,9 @@ class Node:
             BootstrapAddressChanged: (self.bootstrap,),
             LinkReady: link_users,
             LinkLost: link_users,
-            MessageReceived: (),  # dispatched by the type of its message, in the next two entries
-            **dict.fromkeys((Packet, ExtendedPacket, Accepted, Refused), (self.forwarder,)),
+            MessageReceived: (),  # dispatched by the type of its message, in the next entries
+            **dict.fromkeys((Packet, ExtendedPacket, RoutedPacket), (self.forwarder,)),
+            **dict.fromkeys((Accepted, Refused), (self.forwarder,)),
             **dict.fromkeys((Digest, Listing, Have, Ask, Records), (self.gossip,)),
         }
 
@@ -284,6 +313,14 @@ class Node:
         return {
             RecordsLoaded: (self.gossip,),
             Publish: (self.gossip,),
+            PresenceCarried: (self.gossip,),
+            NodeForgotten: (
+                self.trust,
+                self.router,
+                self.neighbours,
+                self.membership,
+                self.scheduler,
+            ),
             StatementAccepted: (
                 self.trust,
                 self.router,

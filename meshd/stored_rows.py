@@ -39,6 +39,7 @@ from meshd.letters.outbox import COUNT_ROW, LETTER_ROW, PostedLetter
 from meshd.power.energy_model import PowerState
 from meshd.replication.raft import HEAD_KEY
 from meshd.replication.state import hard_states
+from meshd.routing.node_sites import SITE_ROW
 from protocols.bounds import TEXT_MAX, Count, Nanoseconds
 from protocols.errors import UNREADABLE
 from protocols.record import Record
@@ -62,7 +63,7 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     TAKEN_ROW: partial(msgspec.json.decode, type=Nanoseconds),
     **dict.fromkeys((MAIL_ROW, EARLY_ROW), partial(_decode, type=StoredLetter)),
     **dict.fromkeys(
-        (SEQUENCE_ROW, COUNT_ROW, STREAM_ROW), partial(msgspec.json.decode, type=Count)
+        (SEQUENCE_ROW, COUNT_ROW, STREAM_ROW, SITE_ROW), partial(msgspec.json.decode, type=Count)
     ),
     **dict.fromkeys((STANDING_ROW, BOOTSTRAP_ROW, CALLER_ROW), bytes.decode),
 }
@@ -70,6 +71,7 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
 
 _KEY_READERS: dict[str, Callable[[str], object]] = {
     MAIL_ROW: partial(int, base=16),
+    SITE_ROW: int,
     RESULT_ROW: lambda rest: int(rest[rest.rindex("/") + 1 :]),
 }
 """The parser of the rest of the key, for those key prefixes whose keys contain a number."""

@@ -6,7 +6,7 @@ docs/reference/protocol.md.
 | channel                    | messages                                                        |
 |----------------------------|-----------------------------------------------------------------|
 | stream `/meshd/link/1.0.0` | Hello, Instance, Heartbeat, Bye, Packet, Accepted, Refused,     |
-|                            | Digest, Listing, Have, Ask, Records                             |
+|                            | RoutedPacket, Digest, Listing, Have, Ask, Records               |
 | packet port "job"          | Probe, Bid, Offer, InputsReady, Accept, Decline, Renew,         |
 |                            | Steal, Yield, NotLeader, Adopt, LogOutput, CheckpointSaved,     |
 |                            | Finished, Release, ResultReady, ResultStored, ResultUnavailable |
@@ -35,10 +35,18 @@ import msgspec
 
 from protocols.appended import shortened
 from protocols.blob import BlobMessage
-from protocols.bounds import PACKET_TAIL_BYTES_MAX
+from protocols.bounds import PACKET_TAIL_BYTES_MAX, ROUTED_HEADER_BYTES_MAX
 from protocols.client import BlobStreamMessage, JobStreamMessage
 from protocols.errors import MALFORMED, BrokenProtocol, ProtocolError
-from protocols.forward import Accepted, ExtendedPacket, Packet, Parcel, Refused, Undelivered
+from protocols.forward import (
+    Accepted,
+    ExtendedPacket,
+    Packet,
+    Parcel,
+    Refused,
+    RoutedPacket,
+    Undelivered,
+)
 from protocols.gossip import Ask, Digest, Have, Listing, Records
 from protocols.guard import GuardMessage
 from protocols.job import JobMessage
@@ -51,6 +59,7 @@ LinkMessage: TypeAlias = (
     | Heartbeat
     | Bye
     | Packet
+    | RoutedPacket
     | Accepted
     | Refused
     | Digest
@@ -126,6 +135,11 @@ class LinkCodec(Codec[LinkMessage]):
 
     def decode(self, data: bytes) -> LinkMessage:
         message = super().decode(data)
+        if type(message) is RoutedPacket and (
+            len(data) - len(message.payload) > ROUTED_HEADER_BYTES_MAX
+        ):
+            reason = f"a packet has a header of more than {ROUTED_HEADER_BYTES_MAX} bytes"
+            raise ProtocolError("bad-message", reason)
         if data[0] <= _ARRAY_OF_15 or type(message) is not Packet:
             return message
         known = msgspec.structs.astuple(message)

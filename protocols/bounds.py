@@ -62,6 +62,24 @@ PARCEL_PARTS_MAX = 256
 HOP_LIMIT_MAX = 64
 """Maximum number of hops that a packet may travel."""
 
+ROUTED_HOP_LIMIT_MAX = 255
+"""Maximum number of hops that a source-routed packet may travel in a lattice."""
+
+ROUTED_DEAD_LINKS_MAX = 128
+"""Maximum number of links in a source-routed packet's list of links to avoid."""
+
+ROUTED_HEADER_BYTES_MAX = 32_768
+"""Maximum encoded size of a source-routed packet without its payload.
+
+What one relay adds to a header of this size still fits in a frame beside the largest payload.
+"""
+
+GLUE_MAX = 256
+"""Maximum number of nodes whose sites one source-routed packet reports to its destination."""
+
+SITE_MAX = 999_999_999
+"""Highest site number on the wire."""
+
 HAUL_BYTES_MAX = 1 << 50
 """Maximum size of the upcoming transfer that a packet's `TransferHint` may announce."""
 

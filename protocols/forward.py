@@ -6,7 +6,8 @@ lets the destination verify the packet's source.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from hmac import compare_digest
 from typing import Annotated, TypeAlias
@@ -16,11 +17,15 @@ from msgspec import Meta
 
 from protocols.bounds import (
     DEAD_LINKS_MAX,
+    GLUE_MAX,
     HAUL_BYTES_MAX,
     HOP_LIMIT_MAX,
     PACKET_ID_MAX,
     PARCEL_PARTS_MAX,
     PAYLOAD_BYTES_MAX,
+    ROUTED_DEAD_LINKS_MAX,
+    ROUTED_HOP_LIMIT_MAX,
+    SITE_MAX,
     Code,
     Name,
     Nanoseconds,
@@ -29,6 +34,8 @@ from protocols.bounds import (
 )
 from protocols.errors import MALFORMED
 from protocols.priority import Priority
+from protocols.record import Record
+from protocols.tag import Tag
 from protocols.types import Instant, NodeId, PacketId
 
 DOMAIN = b"meshd/packet/1\n"
@@ -136,6 +143,63 @@ class ExtendedPacket(Packet, frozen=True, kw_only=True):
     """The extra fields as undecoded msgpack, exactly as they were received."""
 
 
+class Glue(msgspec.Struct, frozen=True, array_like=True):
+    """The site of a node that a packet's payload mentions, like a glue record in DNS."""
+
+    node: Tag
+    """The tag (short hash) of the node's id."""
+    site: Annotated[int, Meta(ge=0, le=SITE_MAX)]
+
+
+class RoutedPacket(Packet, frozen=True, tag="routed"):
+    """A packet in a lattice, which carries its own path (source routing).
+
+    Its `route`, `target` and `dead` name a node by its site address (see `site_address`), or by its
+    id if it has no site. Its `destination` is a node id, or a site address to reach whichever node
+    is at that site.
+    """
+
+    hop_limit: Annotated[int, Meta(ge=0, le=ROUTED_HOP_LIMIT_MAX)]
+    hops: Annotated[tuple[Hop, ...], Meta(max_length=ROUTED_HOP_LIMIT_MAX + 1)] = ()
+    dead: Annotated[tuple[tuple[Node_, Node_], ...], Meta(max_length=ROUTED_DEAD_LINKS_MAX)] = ()
+    route: Annotated[tuple[Node_, ...], Meta(max_length=ROUTED_HOP_LIMIT_MAX + 1)] = ()
+    """The address of each node in `hops`, followed by the addresses that are still to visit."""
+    target: Node_ = NodeId("@")
+    """The address of the destination, to which a relay searches if it must repair the route."""
+    presence: Record | None = None
+    """The source's signed presence, with its certificate, which the destination may not hold."""
+    glue: Annotated[tuple[Glue, ...], Meta(max_length=GLUE_MAX)] = ()
+    """The sites of the nodes whose ids occur in the payload."""
+    signature: Annotated[bytes, Meta(max_length=64)] = b""
+    """The source's signature, which replaces the MAC if `destination` is a site address."""
+
+
+_SITE_ADDRESS = re.compile(r"@(0|[1-9][0-9]{0,8})")
+"""The pattern of a site address. No node id matches it."""
+
+
+def site_address(site: int) -> NodeId:
+    """Return the address, such as "@1234", that stands for whichever node is at a lattice site."""
+    return NodeId(f"@{site}")
+
+
+def addressed_site(address: NodeId) -> int | None:
+    """Return the site number in a site address, or None for a node id or any other text."""
+    found = _SITE_ADDRESS.fullmatch(address)
+    return int(found[1]) if found else None
+
+
+def hop_limit_max(packet: Packet) -> int:
+    """Return the highest hop limit that a packet's format allows."""
+    return ROUTED_HOP_LIMIT_MAX if isinstance(packet, RoutedPacket) else HOP_LIMIT_MAX
+
+
+def with_dead_links(packet: Packet, links: Iterable[tuple[NodeId, NodeId]]) -> Packet:
+    """Return a packet with more links to avoid. The oldest make room if the list is full."""
+    count_max = ROUTED_DEAD_LINKS_MAX if isinstance(packet, RoutedPacket) else DEAD_LINKS_MAX
+    return msgspec.structs.replace(packet, dead=(*packet.dead, *links)[-count_max:])
+
+
 def path_of(packet: Packet) -> tuple[int, ...]:
     """Return the path that a user's routing rule has stored in a packet (source routing).
 
@@ -168,6 +232,8 @@ def covered(packet: Packet) -> bytes:
         *(packet.id, packet.source, packet.destination, packet.port),
         *(packet.sent_at, packet.expires_at, packet.hop_limit, packet.durable, packet.priority),
     )
+    if isinstance(packet, RoutedPacket):
+        return DOMAIN + _encode((*head, packet.route[:1], packet.glue)) + packet.payload
     return DOMAIN + _encode(head) + packet.payload
 
 
@@ -197,7 +263,7 @@ class Accepted(msgspec.Struct, frozen=True, array_like=True, tag="accepted"):
     """A hop-by-hop acknowledgement: its sender has taken custody of a packet."""
 
     packet: Packet_
-    hop: Annotated[int, Meta(ge=0, le=HOP_LIMIT_MAX + 1)]
+    hop: Annotated[int, Meta(ge=0, le=ROUTED_HOP_LIMIT_MAX + 1)]
     """Length of the packet's `hops` as received, which tells repeated visits apart."""
 
 
@@ -209,7 +275,7 @@ class Refused(msgspec.Struct, frozen=True, array_like=True, tag="refused"):
     """
 
     packet: Packet_
-    hop: Annotated[int, Meta(ge=0, le=HOP_LIMIT_MAX + 1)]
+    hop: Annotated[int, Meta(ge=0, le=ROUTED_HOP_LIMIT_MAX + 1)]
     """Length of the packet's `hops` as received, which tells repeated visits apart."""
     code: Code
 

@@ -27,8 +27,10 @@ from meshd.core import (
     BlobStored,
     CloseLink,
     Event,
+    FindPath,
     JobSubmitted,
     LetterPosted,
+    NodeLocated,
     OpenLink,
     PayloadOffered,
     PlanLoaded,
@@ -44,12 +46,15 @@ from meshd.core import (
 from meshd.core.roster import Roster, roster_of
 from meshd.jobs.shard_runner import WorkPolicy
 from meshd.jobs.states import JobView
+from meshd.lattice import PathFinder
 from meshd.node import Node, NodeConfig
+from meshd.routing.lattice_spec import LatticeSpec
+from meshd.routing.path_cache import search_path
 from protocols.cid import cid_of
 from protocols.forward import PacketIds
 from protocols.jobspec import JobSpec
 from protocols.letter import INBOX
-from protocols.types import HOUR, MILLISECOND, SECOND, Duration, Instant, JobId, PacketId
+from protocols.types import HOUR, MILLISECOND, SECOND, Duration, Instant, JobId, NodeId, PacketId
 from sim.engine.event_queue import EventQueue
 from sim.engine.host import Host, prelaunch_records
 from sim.engine.identity import (
@@ -86,6 +91,9 @@ PACKET_LIFETIME_NS = 60 * SECOND
 APPLICATION_IDS = "a"
 """The character in a packet id that marks the packet as sent by an application."""
 
+SEARCH_NS = 5 * MILLISECOND
+"""Simulated time that a search of a lattice takes, which is about the median of a real one."""
+
 
 @dataclass(frozen=True, slots=True)
 class WorldOptions:
@@ -120,6 +128,8 @@ class WorldOptions:
     """Number of the most recent trace lines that are kept as readable text."""
     drops_lost_frames: bool = False
     """Whether lost frames stay lost. Otherwise the link retransmits them; later frames wait."""
+    lattice: LatticeSpec | None = None
+    """The lattice by which nodes route, or None if they are given the world's contact plan."""
 
 
 class World(Simulator):
@@ -165,7 +175,10 @@ class World(Simulator):
             self, self.medium, self.links, self.recorder, self.authorities
         )
         self._executors: list[HostExecutor] = []
+        self._finder = PathFinder(options.lattice.lattice) if options.lattice else None
+        """The memory for searches of the lattice, which all nodes share."""
         self.handlers |= {
+            FindPath: self._find_path,
             SendFrame: self.links.send,
             OpenLink: self.links.open,
             CloseLink: self.links.close,
@@ -176,6 +189,10 @@ class World(Simulator):
     def _new_node(self, host: Host) -> Node:
         rng = random_stream(self.seed, host.name, "node", host.incarnation)
         return self.node_type(host.config, rng, host.sign, self._verifier, host.authenticate)
+
+    def _find_path(self, host: Host, request: FindPath) -> None:
+        assert self._finder is not None
+        self.post(host, search_path(self._finder, request), self.now + SEARCH_NS)
 
     # --- nodes ----------------------------------------------------------------------------------
 
@@ -199,6 +216,7 @@ class World(Simulator):
             work or WorkPolicy(1),
             self.authorities.trust_policy(index, me, site),
             beat_ns=self.options.heartbeat_ns,
+            lattice=self.options.lattice,
         )
         sign = signer_of(scheme, self.seed, name, me)
         host = Host(index, config, sign, authenticator_of(scheme, self.seed, name, me), speed)
@@ -260,7 +278,8 @@ class World(Simulator):
         if self.options.roster == "neighbours" and host.config.site:
             for other in self._planned_neighbours(host, self.plan):
                 yield StatementAccepted(other.id, other.presence, self.now)
-        yield PlanLoaded(self.plan)
+        if self.options.lattice is None:
+            yield PlanLoaded(self.plan)
 
     @property
     def roster(self) -> Roster:
@@ -338,6 +357,18 @@ class World(Simulator):
 
     # --- requests of users ----------------------------------------------------------------------
 
+    def introduce(self, host: Host, nodes: Iterable[NodeId]) -> None:
+        """Tell a node in a lattice the sites of other nodes, as a user does who names them.
+
+        A daemon would look each site up first. Outside a lattice this does nothing.
+        """
+        spec = self.options.lattice
+        if spec is None:
+            return
+        for other in map(self.host_of, nodes):
+            if other is not None and other.config.site:
+                self.inject(host, NodeLocated(other.id, spec.lattice.index_of(other.config.site)))
+
     def next_packet_id(self, name: str) -> PacketId:
         """Allocate a new id for a packet or letter that the named node is to send."""
         return self._packet_ids[name].next(self.now)
@@ -360,6 +391,7 @@ class World(Simulator):
         """
         host = self.hosts[source]
         to = self.hosts[destination]
+        self.introduce(host, [to.id])
         packet = self.next_packet_id(source)
         offer = PayloadOffered(packet, to.id, port, payload, lifetime_ns, durable)
         sent = PacketOutcome(packet, source, destination, port, len(payload), self.now)
@@ -392,6 +424,7 @@ class World(Simulator):
         host = self.hosts[name]
         for data in blobs:
             self.inject(host, BlobStored(host.blobs.put(data), len(data)))
+        self.introduce(host, [spec.sink or host.id, *spec.placement.nodes])
         job = JobId(f"job-{len(self.recorder.jobs) + 1}")
         self.recorder.jobs[job] = JobLog(job, host.id, self.now, len(spec.shards), spec.name)
         self.inject(host, JobSubmitted(job, msgspec.msgpack.encode(spec)))
@@ -456,6 +489,7 @@ def post_letter(
     """Send a letter from one node to another, and return its key in `world.recorder.letters`."""
     host = world.hosts[source]
     to = world.hosts[destination]
+    world.introduce(host, [to.id])
     letter = world.next_packet_id(source)
     world.recorder.letters[letter] = LetterOutcome(letter, source, destination, stream, world.now)
     world.inject(host, LetterPosted(letter, to.id, INBOX, body, lifetime_ns, stream))

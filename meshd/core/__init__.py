@@ -78,6 +78,7 @@ from meshd.core.events import (
     StoreChanged,
     TimerFired,
 )
+from meshd.core.paths import FindPath, LivenessHinted, NodeLocated, PathFound
 from meshd.core.signals import (
     BlobFailed,
     BlobPushed,
@@ -87,10 +88,12 @@ from meshd.core.signals import (
     LinkLost,
     LinkReady,
     MessageReceived,
+    NodeForgotten,
     PayloadAccepted,
     PayloadArrived,
     PayloadLost,
     PayloadOffered,
+    PresenceCarried,
     Publish,
     RoutesChanged,
     Signal,
@@ -119,6 +122,7 @@ __all__ = [
     "Effect",
     "ElementsReceived",
     "Event",
+    "FindPath",
     "FrameReceived",
     "JobCancelled",
     "JobForgotten",
@@ -135,12 +139,16 @@ __all__ = [
     "LinkLost",
     "LinkReady",
     "LinkUp",
+    "LivenessHinted",
     "Machine",
     "MessageReceived",
     "ModelsChanged",
+    "NodeForgotten",
+    "NodeLocated",
     "Note",
     "OpenBlob",
     "OpenLink",
+    "PathFound",
     "PayloadAccepted",
     "PayloadArrived",
     "PayloadLost",
@@ -148,6 +156,7 @@ __all__ = [
     "Persist",
     "PieceWritten",
     "PlanLoaded",
+    "PresenceCarried",
     "Publish",
     "ReadBlob",
     "RecordsLoaded",
@@ -187,6 +196,9 @@ Event: TypeAlias = (
     | RosterLoaded
     | BootstrapAddressChanged
     | PlanLoaded
+    | PathFound
+    | LivenessHinted
+    | NodeLocated
     | LetterPosted
     | LetterTaken
     | JobSubmitted
@@ -220,6 +232,7 @@ Effect: TypeAlias = (
     | CloseLink
     | SendFrame
     | Persist
+    | FindPath
     | RunShard
     | StopShard
     | OpenBlob

@@ -14,7 +14,7 @@ from msgspec import UNSET, UnsetType
 
 from protocols import LinkMessage
 from protocols.priority import Priority
-from protocols.record import Body
+from protocols.record import Body, Record
 from protocols.types import Cid, Duration, Instant, LinkId, NodeId, PacketId
 
 
@@ -173,6 +173,27 @@ class TrustRevoked:
 
 
 @dataclass(frozen=True, slots=True)
+class PresenceCarried:
+    """A signal that a packet has brought the presence of its source, which is not verified yet.
+
+    In a lattice, this is how a node gets to know nodes beyond the reach of gossip.
+    """
+
+    source: NodeId
+    record: Record
+
+
+@dataclass(frozen=True, slots=True)
+class NodeForgotten:
+    """A signal that a node's presence has expired, so everything kept about the node can go.
+
+    Only nodes in a lattice forget others. The forgotten node may well be alive, but far away.
+    """
+
+    node: NodeId
+
+
+@dataclass(frozen=True, slots=True)
 class StandingLinkRequested:
     """A request to add or remove a standing link, a link that no contact plan predicts.
 
@@ -246,6 +267,8 @@ Signal: TypeAlias = (
     | StatementAccepted
     | VerdictChanged
     | TrustRevoked
+    | PresenceCarried
+    | NodeForgotten
     | StandingLinkRequested
     | RoutesChanged
     | BlobStored

@@ -36,6 +36,7 @@ from meshd.daemon.handlers.services import ServicesApi
 from meshd.daemon.handlers.tunnels import TunnelsApi
 from meshd.daemon.restart import Restarter
 from meshd.daemon.shutdown import Shutdown
+from meshd.daemon.site_lookup import SiteLookup
 from meshd.dashboard.job_files import job_operations
 
 _FOR_THE_OWNER = ("/v1/dashboard", "/v1/endpoint", "/v1/tunnels")
@@ -53,6 +54,7 @@ class DaemonApi:
         restarter: Restarter | None,
     ) -> None:
         self.invitations = invitations
+        self.lookup = SiteLookup(context)
         self.events = EventLog(context)
         self.nodes = NodesApi(context, links, self.events, lambda: self.shutdown.is_stopping)
         self.metrics = MetricsCollector(context, links, self.events)
@@ -97,7 +99,7 @@ class DaemonApi:
         """
         for owner in vars(self).values():
             if getattr(type(owner), handler.__name__, None) is handler:
-                return partial(handler, owner)
+                return self.lookup.around(partial(handler, owner))
         assert handler is describe, f"no handler of a daemon has {handler.__qualname__}"
         return handler
 

@@ -20,6 +20,7 @@ from meshd.adapters.store import Store
 from meshd.config import Config
 from meshd.daemon.driver import Driver
 from meshd.daemon.laboratory import Laboratory
+from meshd.daemon.lattice_searches import LatticeSearches
 from meshd.daemon.listeners import Listeners
 from meshd.daemon.node_names import NodeNames
 from meshd.daemon.planner import PlanSource
@@ -68,6 +69,8 @@ class DaemonContext:
     laboratory: Laboratory
     stop: Callable[[], None]
     """A callback that asks the daemon to drain and then shut down."""
+    lattice: LatticeSearches | None = None
+    """The lattice that the node is in, or None if it routes by contact plans."""
 
     def check_store(self, size: int = 0) -> None:
         """Check that the store can accept new work of `size` bytes.
@@ -88,15 +91,11 @@ class DaemonContext:
             inbound: Whether to use the direction from the neighbour to this node.
 
         Returns:
-            The light time, or None if the contact plan has no open contact between the two.
+            The light time, or None if the two have no open contact.
         """
         router = self.node.router
         now = self.clock.now()
-        here = router.site(self.me)
-        there = router.site(peer)
-        if router.plan is None or here is None or there is None:
-            return None
         if router.contact_end(peer, now) is None:
             return None
-        ends = (there, here) if inbound else (here, there)
-        return router.plan.light_time_ns(*ends, now)
+        ends = (peer, self.me) if inbound else (self.me, peer)
+        return router.light_time_ns(*ends, now)

@@ -47,6 +47,7 @@ from meshd.daemon.element_updates import read_updates
 from meshd.daemon.handlers.clients import ClientsApi
 from meshd.daemon.handlers.invitations import InvitationsApi
 from meshd.daemon.laboratory import Laboratory
+from meshd.daemon.lattice_searches import LatticeSearches
 from meshd.daemon.listeners import Listeners
 from meshd.daemon.machine_watch import watch_addresses, watch_clock
 from meshd.daemon.node_names import NodeNames
@@ -64,9 +65,10 @@ from meshd.daemon.upset_injector import UpsetInjector, upset_strength
 from meshd.distribution import installed_version
 from meshd.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.jobs.shard_runner import WorkPolicy
-from meshd.node import Node, NodeConfig
+from meshd.node import Node, NodeConfig, work_at
 from meshd.power.spacecraft import spacecraft_named
 from meshd.recording import Journal, RecordingHeader
+from meshd.routing.lattice_spec import LatticeSpec
 from meshd.sky.places import site_in
 from meshd.workers.accelerators import detect_accelerators
 from meshd.workers.pool import ShardExecutor, WorkerPool
@@ -103,6 +105,13 @@ class DaemonEnvironment:
     """
     laboratory: Laboratory = field(default_factory=Laboratory, kw_only=True)
     """The faults injected by hand into the daemons of this process."""
+    lattices: dict[LatticeSpec, LatticeSearches] = field(default_factory=dict, kw_only=True)
+    """The lattices that the daemons are in, each with the memory for searching it."""
+
+    def lattice_of(self, source: PlanSource | None) -> LatticeSearches | None:
+        """Return the shared lattice of a constellation, or None if it has contact plans."""
+        spec = None if source is None else LatticeSpec.of(source.sky, source.policy)
+        return None if spec is None else self.lattices.setdefault(spec, LatticeSearches(spec))
 
     def identity(self, daemon: Daemon) -> Identity:
         """Load the daemon's key from its home, creating the key on the first start."""
@@ -189,6 +198,7 @@ class Daemon:
         self.plan_source = plan_source or plan_source_of(config, both_rules=shared.standalone)
         if self.plan_source is not None:  # daemons that share a source must not share its updates
             self.plan_source = replace(self.plan_source, updates=PendingUpdates())
+        self.lattice = shared.lattice_of(self.plan_source)
         self.site = config.site
         if self.plan_source is not None and config.site:
             sky = self.plan_source.sky
@@ -265,7 +275,7 @@ class Daemon:
             plan_source=self.plan_source,
             node=self.node,
             driver=self.driver,
-            names=NodeNames(self.identity.node_id, self.node.router),
+            names=NodeNames(self.identity.node_id, self.node.router, node_config.lattice),
             listeners=Listeners(self.home, config, self.identity.node_id),
             store=self.store,
             blobs=self.blobs,
@@ -274,6 +284,7 @@ class Daemon:
             light_delay=shared.light_delay_mode(self),
             laboratory=shared.laboratory,
             stop=self.stop,
+            lattice=self.lattice,
         )
         self.requests = ClientRequests(ClientsApi(self.context), join=self.invitations.join)
 
@@ -290,16 +301,15 @@ class Daemon:
         trust = read_trust_policy(config, self.home)
         check_policy(trust, me, self.site, self.shared.verifier.verify, self.started_at)
         check_satellite_owners(trust, self.plan_source)
+        craft = spacecraft_named(config.craft)
+        work = WorkPolicy(config.slots, config.kinds, config.accepts_remote_jobs, craft)
+        lattice = None if self.lattice is None else self.lattice.spec
         return NodeConfig(
             node=me,
             name=self.name or f"node-{me[-6:]}",
             site=self.site,
-            work=WorkPolicy(
-                config.slots,
-                config.kinds,
-                config.accepts_remote_jobs,
-                spacecraft_named(config.craft),
-            ),
+            work=work if lattice is None else work_at(lattice, self.site, work),
+            lattice=lattice,
             # A faster mission clock does not speed up the software, so heartbeats keep real time.
             beat_ns=round(HEARTBEAT_NS * max(1.0, clock.speed)),
             trust=trust,
@@ -347,13 +357,15 @@ class Daemon:
                 executor=self.executor,
                 on_elements=api.elements.on_published,
                 on_work=api.scene.work.on_step,
+                find_path=None if self.lattice is None else self.lattice.find_path,
             )
             if self.recorder is not None:
                 nursery.start_soon(self.recorder.run)
             nursery.start_soon(api.elements.run)
             await nursery.start(self.driver.run, ports, self.addresses)
             nursery.start_soon(follow_sky_rules, self.context)
-            await nursery.start(self._load_plans)
+            if self.lattice is None:
+                await nursery.start(self._load_plans)
             await nursery.start(api.dashboard.run)
             await nursery.start(api.applications.run)
             await api.endpoint.restore()

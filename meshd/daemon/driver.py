@@ -25,6 +25,7 @@ from meshd.core import (
     Effect,
     ElementsReceived,
     Event,
+    FindPath,
     FrameReceived,
     LetterArrived,
     LetterKept,
@@ -33,6 +34,7 @@ from meshd.core import (
     LinkUp,
     Note,
     OpenLink,
+    PathFound,
     PayloadArrived,
     PayloadLost,
     PayloadOffered,
@@ -130,6 +132,8 @@ class NodePorts:
     """A callback that receives orbital elements that have arrived by gossip."""
     on_work: Callable[[WorkStep], None] = lambda step: None
     """A callback that receives every job report and every start and end of a local shard."""
+    find_path: Callable[[FindPath], Awaitable[PathFound]] | None = None
+    """The function that searches the node's lattice off the event loop, if it is in one."""
 
 
 class EventRecorder(Protocol):
@@ -300,6 +304,7 @@ class Driver:
         """
         self.ports = ports
         async with trio.open_nursery() as nursery:
+            self._start_task = nursery.start_soon
             self._handle(Started(ports.store.load(), ports.blobs.cids(), addresses))
             # The sequence numbers reserved for this run must be durable before any is used.
             while self._uncommitted:
@@ -447,6 +452,10 @@ class Driver:
             ):
                 self.post(event)
 
+    async def _find_path(self, request: FindPath) -> None:
+        assert self.ports.find_path is not None
+        self.post(await self.ports.find_path(request))
+
     def _perform_one(self, effect: Effect) -> None:
         ports = self.ports
         match effect:
@@ -468,8 +477,17 @@ class Driver:
             case for_disk if isinstance(for_disk, DISK_EFFECTS):
                 self._disk_queue.append(for_disk)
                 self._disk_wakeup.set()
+            case FindPath():
+                self._start_task(self._find_path, effect)
             case PayloadOffered():
                 self.post(effect)
+            case _:
+                self._report(effect)
+
+    def _report(self, effect: Effect) -> None:
+        """Pass on an effect that only informs the daemon of something."""
+        ports = self.ports
+        match effect:
             case PayloadArrived() | PayloadLost() if effect.port == STREAM_PORT:
                 self.on_stream(effect)
             case ElementsReceived():

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
+from contextlib import suppress
 
 from meshd.adapters.address import in_base58
 from meshd.names import fold, not_found
+from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.router import Router
 from protocols.errors import InputError, NotFound
 from protocols.types import NodeId
@@ -17,10 +19,23 @@ Suffixes are used because all ids start with the same characters.
 """
 
 
+class FarSite(NotFound):
+    """The error for the name of a lattice site whose node is not known, but can be looked up."""
+
+    def __init__(self, name: str, site: int) -> None:
+        super().__init__("unknown-node", _vacant(name))
+        self.site = site
+
+
+def _vacant(name: str) -> str:
+    return f"{name!r} is a site of the constellation, but no node there is known yet"
+
+
 class NodeNames:
     """A resolver that finds nodes by id, id suffix, name or site. Names and sites ignore case."""
 
-    def __init__(self, me: NodeId, router: Router) -> None:
+    def __init__(self, me: NodeId, router: Router, lattice: LatticeSpec | None = None) -> None:
+        self._lattice = lattice
         self._me = me
         self._router = router
 
@@ -41,7 +56,8 @@ class NodeNames:
             more: Additional nodes that are not members yet and can be matched only by id.
 
         Raises:
-            NotFound: "unknown-node" if none matches; the message suggests similar names.
+            NotFound: "unknown-node" if none matches; the message suggests similar names. The
+                error is a `FarSite` if a lookup might find the node.
             InputError: "ambiguous-node" if several match.
         """
         members = self._router.members
@@ -66,8 +82,15 @@ class NodeNames:
     def _unknown(self, text: str) -> NotFound:
         plan = self._router.plan
         if plan is not None and any(fold(name) == fold(text) for name in plan.names):
-            message = f"{text!r} is a site of the constellation, but no node there is known yet"
-            return NotFound("unknown-node", message)
+            return NotFound("unknown-node", _vacant(text))
         members = self._router.members.values()
         names = [n for m in members for n in (m.presence.name, m.presence.site) if n]
+        if self._lattice is not None:
+            lattice = self._lattice.lattice
+            site = self._router.site(in_base58(text))
+            with suppress(NotFound):
+                site = lattice.index_of(text) if site is None else site
+            if site is not None:
+                return FarSite(lattice.name_of(site), site)
+            names += lattice.sky.suggested_names()
         return not_found("unknown-node", "node", text, sorted(set(names)))

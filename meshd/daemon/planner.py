@@ -17,7 +17,7 @@ import trio
 from meshd.adapters.sky_files import load_sky, load_stations
 from meshd.adapters.user_files import with_user_functions
 from meshd.config import Config
-from meshd.contacts import ContactPlan, LinkPolicy, build_plan, policy_with, rules_of
+from meshd.contacts import ContactPlan, LinkPolicy, build_plan, policy_for, policy_with, rules_of
 from meshd.contacts.plan_builder import sky_of, update_plan
 from meshd.core.ports import ClockPort
 from meshd.routing.own_rule import check_rule
@@ -225,6 +225,15 @@ def plan_source_of(config: Config, *, both_rules: bool = False) -> PlanSource | 
         if both_rules and "rules" not in given and (first := by(1)).ids != source.ids:
             return replace(source, first_rules=first)
     return source
+
+
+def is_in_lattice(config: Config) -> bool:
+    """Return whether the configured link policy is `lattice`, without reading any catalogue."""
+    if isl := config.isl or rules_of(config.link).get("isl"):
+        return bool(isl == "lattice")
+    if not config.constellation:
+        return False
+    return policy_for(sky_from_constellation(config.constellation, ()).sky).isl == "lattice"
 
 
 class ContactPlanner:

@@ -28,6 +28,7 @@ from meshd.config import Config
 from meshd.core import Note
 from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.machine_watch import ClockSetBack
+from meshd.daemon.planner import is_in_lattice
 from meshd.daemon.problems import problems_at_start
 from meshd.daemon.restart import Restarter
 from protocols.errors import MeshError
@@ -90,11 +91,7 @@ def run_daemon(
 
     with _ending_on_sigterm():
         if config.constellation or config.catalog:
-            from meshd.adapters.compiler import compile_kernels  # deferred: it imports numba
-            from meshd.routing.warm_up import load_compiled
-
-            compile_kernels(report)
-            load_compiled()
+            _load_kernels(config, report)
         if wait_for_clock:
             await_synchronised_clock(report)
     logging.getLogger("trio.serve_listeners").addFilter(_NoFilesWarning(tell))
@@ -118,6 +115,19 @@ def _run_until_stopped(main: Callable[[Note | None], Awaitable[None]], report: T
                     time.sleep(RETRY_S)
             else:
                 raise error from group
+
+
+def _load_kernels(config: Config, report: Tell) -> None:
+    """Compile or load the kernels of the configured link policy, and no others."""
+    # These imports are deferred, because they load Numba.
+    from meshd.adapters.compiler import compile_kernels, compile_lattice_kernels
+    from meshd.routing.warm_up import load_compiled
+
+    if is_in_lattice(config):
+        compile_lattice_kernels(report)
+    else:
+        compile_kernels(report)
+        load_compiled()
 
 
 def _tell_if_possible(tell: Tell, line: str) -> None:

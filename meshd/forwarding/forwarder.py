@@ -1,9 +1,9 @@
 """Store-and-forward packet delivery with hop-by-hop custody transfer.
 
-Every node routes each packet by its own table, and keeps and retransmits it until the next hop
-acknowledges it with `Accepted`. If a neighbour refuses the packet or does not answer, that link is
-marked as dead in the packet's header and the packet takes another route. `_route` decides where a
-packet goes next, and `_receive` decides whether to accept one.
+Every node asks its router for a packet's next hop, and keeps and retransmits the packet until that
+hop acknowledges it with `Accepted`. If a neighbour refuses the packet or does not answer, that link
+is marked as dead in the packet's header and the packet takes another route. `_route` decides where
+a packet goes next, and `_receive` decides whether to accept one.
 """
 
 from __future__ import annotations
@@ -26,6 +26,7 @@ from meshd.core import (
     LinkReady,
     MessageReceived,
     Note,
+    PathFound,
     PayloadArrived,
     PayloadLost,
     PayloadOffered,
@@ -46,7 +47,6 @@ from meshd.forwarding.custody import (
     restore_packets,
 )
 from meshd.forwarding.neighbours import Neighbours
-from meshd.routing.route_cache import DeadLinks
 from meshd.routing.router import NextHop, Router
 from protocols.bounds import DEAD_LINKS_MAX, HOP_LIMIT_MAX, PAYLOAD_BYTES_MAX
 from protocols.errors import InputError, ProtocolError
@@ -56,11 +56,12 @@ from protocols.forward import (
     Hop,
     Packet,
     Refused,
+    RoutedPacket,
     TransferHint,
     Undelivered,
     answer_id,
-    authentic,
-    is_authentic,
+    hop_limit_max,
+    with_dead_links,
     with_path,
 )
 from protocols.priority import Priority
@@ -187,7 +188,7 @@ class Forwarder:
                 return self._on_accepted(node, (accepted.packet, accepted.hop), now)
             case MessageReceived(node=node, message=Refused() as refused):
                 return self._on_refused(node, refused, now)
-            case LinkReady() | RoutesChanged():
+            case LinkReady() | RoutesChanged() | PathFound():
                 return self._route_all(self._custody.waiting(), now)
             case Draining():
                 return self._hand_over(now)
@@ -241,8 +242,8 @@ class Forwarder:
             return []
         if len(offer.payload) > PAYLOAD_BYTES_MAX:
             return self._give_up(packet, "payload-too-large", now)
-        if offer.destination == self._me:
-            return self._deliver(packet)
+        if self._router.is_mine(offer.destination):
+            return self._deliver(packet, now)
         if not self._custody.has_room(packet):
             return self._give_up(packet, "store-full", now)
         hop = self._router.next_hop(offer.destination, now, (), len(packet.payload))
@@ -253,7 +254,8 @@ class Forwarder:
             packet = msgspec.structs.replace(packet, expires_at=hop.arrive + offer.lifetime_ns)
         if hop.arrive > packet.expires_at:
             return self._give_up(packet, "expires-before-arrival", now)
-        return self._route(self._custody.add(authentic(packet, self._authenticator), now), now)
+        packet = self._router.seal(packet, self._authenticator)
+        return self._route(self._custody.add(packet, now), now)
 
     def _receive(self, node: NodeId, packet: Packet, now: Instant) -> list[Effect]:
         """Acknowledge or refuse a packet from a neighbour, and deliver or forward it if
@@ -276,9 +278,10 @@ class Forwarder:
             return [*self._on_disk(packet, hops + 1), *accepted]
         if (packet.id, hops + 1) in self._custody.packets:
             return self._neighbours.send(node, Refused(packet.id, hops, "duplicate-id"))
-        if packet.destination != self._me and self._draining:
+        is_transit = not self._router.is_mine(packet.destination)
+        if is_transit and self._draining:
             return self._neighbours.send(node, Refused(packet.id, hops, "draining"))
-        if packet.destination != self._me and not self._custody.has_room(packet):
+        if is_transit and not self._custody.has_room(packet):
             full = "busy" if packet.priority is Priority.BULK else "store-full"
             return self._neighbours.send(node, Refused(packet.id, hops, full))
         self._remember(self._seen, key)
@@ -294,8 +297,8 @@ class Forwarder:
         Packets in transit are never considered forged, because only their source and destination
         have the key to check them.
         """
-        ours = self._me in (packet.source, packet.destination)
-        return ours and not is_authentic(packet, self._me, self._authenticator)
+        ours = packet.source == self._me or self._router.is_mine(packet.destination)
+        return ours and not self._router.is_genuine(packet, self._authenticator)
 
     def _carry(self, packet: Packet, now: Instant) -> list[Effect]:
         """Deliver or forward a newly accepted packet, or drop it if it has run out of
@@ -303,9 +306,9 @@ class Forwarder:
         """
         if packet.expires_at <= now:  # a neighbour could replay a packet after it has expired
             return self._give_up(packet, "expired", now)
-        if packet.destination == self._me:
-            return self._deliver(packet)
-        if len(packet.hops) - 1 > min(packet.hop_limit, HOP_LIMIT_MAX - 1):
+        if self._router.is_mine(packet.destination):
+            return self._deliver(packet, now)
+        if len(packet.hops) - 1 > min(packet.hop_limit, hop_limit_max(packet) - 1):
             return self._give_up(packet, "hop-limit", now)
         return self._route(self._custody.add(packet, now), now)
 
@@ -357,15 +360,18 @@ class Forwarder:
 
         If the packet has been here before, the link by which it left has led it back, and is marked
         as dead for this packet. Otherwise two nodes with different routing tables would bounce it
-        back and forth.
+        back and forth. A source-routed packet is exempt, because its repairs backtrack on purpose.
         """
+        hops = (*packet.hops, Hop(self._me, now))
+        if isinstance(packet, RoutedPacket):
+            return msgspec.structs.replace(packet, hops=hops)
         returned = [
             (self._me, after.node)
             for hop, after in pairwise(packet.hops)
             if hop.node == self._me and (self._me, after.node) not in packet.dead
         ]
         dead = (*packet.dead, *returned)[-DEAD_LINKS_MAX:]
-        return msgspec.structs.replace(packet, hops=(*packet.hops, Hop(self._me, now)), dead=dead)
+        return msgspec.structs.replace(packet, hops=hops, dead=dead)
 
     def _on_refused(self, node: NodeId, refused: Refused, now: Instant) -> list[Effect]:
         key = (refused.packet, refused.hop)
@@ -412,11 +418,10 @@ class Forwarder:
         """
         self._draining = True
         effects = self._offer_all(self._batcher.flush_due(now, all_of_them=True), now)
-        table = self._router.table_request()
         ready = [neighbour.node for neighbour in self._neighbours.view() if neighbour.ready]
         for key in self._custody.waiting():
             custody = self._custody.packets[key]
-            node = table.best_relay(ready, custody.packet.destination, now)
+            node = self._router.best_relay(ready, custody.packet.destination, now)
             if node is not None and not self._custody.is_window_full(node, custody.packet):
                 self._custody.update(
                     Custody(custody.packet, node, now + HANDOVER_NS, 1, due_at=now)
@@ -437,24 +442,27 @@ class Forwarder:
         if (until := self._circling_until(packet)) > now:
             packet = msgspec.structs.replace(packet, dead=())  # most marks came from loops only
             return self._requeue(replace(custody, packet=packet), until)
-        if not self._router.is_ruled(self._me, packet.destination):
-            hop = self._router.next_hop(packet.destination, now, packet.dead, len(packet.payload))
-            return self._send(custody, hop, now)
         try:
-            hop = self._router.ruled_hop(packet, now, self._custody.queued_bytes())
+            routing = self._router.route(packet, now, self._custody.queued_bytes)
         except InputError as error:
             dropped = self._drop(custody.key)
             note = Note(error.code, {"message": error.message})
             return [note, *self._give_up(packet, error.code, now), *dropped]
-        return self._send(custody, hop, now)
+        if routing.packet is not packet:
+            custody = replace(custody, packet=routing.packet)
+        if routing.is_searching:
+            return [*self._requeue(custody, now + RETRY_NS * self._router.pace), *routing.effects]
+        return [*self._send(custody, routing.hop, now), *routing.effects]
 
     def _circling_until(self, packet: Packet) -> Instant:
         """Return the time until which a packet caught in a routing loop must pause, or 0 for no
         pause.
 
         A packet pauses only at the node where it turns back for the `RETURNS_MAX`-th time, and only
-        if enough of its lifetime remains.
+        if enough of its lifetime remains. A source-routed packet never pauses.
         """
+        if isinstance(packet, RoutedPacket):
+            return 0
         if len(packet.hops) <= 2 * RETURNS_MAX or self._revision < 2:
             return 0
         nodes = [hop.node for hop in packet.hops]
@@ -541,15 +549,15 @@ class Forwarder:
         """Mark the link to `node` as dead for a packet that it did not accept, and reroute the
         packet.
         """
-        dead: DeadLinks = (*custody.packet.dead, (self._me, node))[-DEAD_LINKS_MAX:]
-        packet = msgspec.structs.replace(custody.packet, dead=dead)
+        packet = with_dead_links(custody.packet, [(self._me, node)])
         return self._route(Custody(packet, None, now), now)
 
-    def _deliver(self, packet: Packet) -> list[Effect]:
+    def _deliver(self, packet: Packet, now: Instant) -> list[Effect]:
         if packet.id in self._delivered:
             return []
         self._remember(self._delivered, packet.id)
-        return self._batcher.unpack(packet)
+        news, writes = self._router.learn_from(packet, now)
+        return [*news, *self._batcher.unpack(packet), *writes]
 
     def _give_up(self, packet: Packet, code: str, now: Instant) -> list[Effect]:
         """Report an undeliverable packet to its source, with the error `code`.
@@ -571,7 +579,8 @@ class Forwarder:
             lifetime_ns=REPORT_LIFETIME_NS,
             priority=Priority.CONTROL,
         )
-        return [note, *self._offer(offer, now)]
+        news, writes = self._router.learn_from(packet, now)
+        return [note, *news, *self._offer(offer, now), *writes]
 
     def _on_report(self, arrived: PayloadArrived) -> list[Effect]:
         if arrived.port != REPORT_PORT:

@@ -9,7 +9,6 @@ existing ones.
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from itertools import takewhile
 
 import msgspec
 
@@ -26,6 +25,7 @@ from meshd.core import (
     LinkReady,
     LinkUp,
     MessageReceived,
+    NodeForgotten,
     Note,
     OpenLink,
     PlanLoaded,
@@ -135,7 +135,7 @@ class Neighbours:
         self._router = router
         self._trust = trust
         self._detector = FailureDetector(beat_ns, router.local_health)
-        self._plan_ids = ("", "")
+        self._plan_ids = router.plan_ids
         """The constellation digest and policy string of this node's plan, as sent in its hello."""
         self._ids_by_rules: tuple[tuple[str, str], ...] = ()
         """The (constellation digest, policy string) pair under each known set of constellation
@@ -233,7 +233,7 @@ class Neighbours:
                 rows_changed = self._callers.locate(node, addresses)
                 return self._review(now) + rows_changed
             case _:
-                assert isinstance(event, RosterLoaded)
+                assert isinstance(event, RosterLoaded | NodeForgotten)
         return self._review(now)
 
     def _concerns(self, event: StatementAccepted) -> bool:
@@ -275,12 +275,9 @@ class Neighbours:
         return link.opened_at + HANDSHAKE_NS * self._router.pace + light_ns
 
     def _light_allowance_ns(self, node: NodeId, at: Instant) -> Duration:
-        router = self._router
-        contact = router.contact(node, at)
-        site = router.site(self._me)
-        if self._revision < 2 or router.plan is None or contact is None or site is None:
+        if self._revision < 2 or self._router.contact(node, at) is None:
             return 0
-        return light_allowance_ns(router.plan.light_time_ns(site, contact.peer, at))
+        return light_allowance_ns(self._router.light_time_ns(self._me, node, at) or 0)
 
     def _on_link_up(self, event: LinkUp, now: Instant) -> list[Effect]:
         node = event.node
@@ -391,6 +388,7 @@ class Neighbours:
         check_hello(hello, neighbour.node)
         self._trust.check_neighbour(hello.node, hello.certificate, now)
         check_functions(hello, self._plan_ids[1])
+        self._router.check_neighbour((hello.sky, hello.policy))
         if hello.answers == 0:
             return self._answer_hello(neighbour, hello, now)
         if neighbour.ready:
@@ -587,18 +585,11 @@ class Neighbours:
 
     def _required_links(self, now: Instant) -> dict[NodeId, tuple[str, ...]]:
         required: dict[NodeId, tuple[str, ...]] = {}
-        plan = self._router.plan
-        site = self._router.site(self._me)
-        self._next_change = None
-        self._open_sites = frozenset()
-        if plan is not None and site is not None:
-            self._next_change = plan.next_change(site, now)
-            past = takewhile(lambda contact: contact.begin <= now, plan.contacts_of(site))
-            peers = [contact.peer for contact in past if now < contact.finish]
-            self._open_sites = frozenset(peers)
-            for node in map(self._router.node_at, peers):
-                if node is not None:
-                    required[node] = self._router.members[node].presence.addresses
+        peers, self._next_change = self._router.planned_peers(now)
+        self._open_sites = frozenset(peers)
+        for node in map(self._router.node_at, peers):
+            if node is not None:
+                required[node] = self._router.members[node].presence.addresses
         for node, addresses in self._wanted.view().items():
             member = self._router.members.get(node)
             published = member.presence.addresses if member is not None else ()

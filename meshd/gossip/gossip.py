@@ -21,8 +21,10 @@ from meshd.core import (
     LinkLost,
     LinkReady,
     MessageReceived,
+    NodeForgotten,
     Note,
     Persist,
+    PresenceCarried,
     Publish,
     RecordsLoaded,
     RosterLoaded,
@@ -40,6 +42,7 @@ from meshd.gossip.link_state_pacing import LinkStatePacing
 from meshd.gossip.peer import BEACON_WAIT_MAX_NS, FLUSH_NS, GossipPeer
 from meshd.gossip.pending_statements import PendingStatement, PendingStatements
 from meshd.gossip.saved_statements import SavedStatements
+from meshd.gossip.scope import WHOLE_MESH, GossipScope
 from meshd.gossip.table import StatementTable
 from meshd.gossip.want_list import WantList
 from meshd.routing.local_health import LocalHealth
@@ -60,6 +63,7 @@ from protocols.record import (
     Record,
     Signer,
     Statement,
+    SuspicionReport,
     Verifier,
     kind_of,
     read_head,
@@ -80,12 +84,6 @@ DUPLICATE_REPORT_NS = 60 * SECOND
 
 TABLE_MAX = 65_536
 """Maximum number of statements in the gossip table, not counting the preloaded roster."""
-
-BEACON_HOPS = 8
-"""Hop limit of beacons (load reports), which matter only to nodes near enough to send work.
-
-Eight hops reach about 144 nodes in a grid.
-"""
 
 OWN_SEQUENCE_MAX = 1 << 39
 """Highest sequence number that this node adopts from a received statement under its own key.
@@ -114,8 +112,9 @@ class GossipTables(NamedTuple):
 class Gossip:
     """State machine that signs this node's statements, verifies those of others, and spreads both.
 
-    Our own statements and all beacons are pushed to neighbours in full. Other statements are only
-    announced, and are sent to the neighbours that request them (lazy push).
+    Our own statements and all that have a hop limit (see `GossipScope`) are pushed to neighbours in
+    full. Other statements are only announced, and are sent to the neighbours that request them
+    (lazy push).
     """
 
     def __init__(
@@ -127,7 +126,9 @@ class Gossip:
         trust: Trust,
         local_health: LocalHealth,
         revision: int = REVISION,
+        scope: GossipScope = WHOLE_MESH,
     ) -> None:
+        self._scope = scope
         self._revision = revision
         self._me = me
         self._own_tags = tuple(tag_of(me, kind) for kind in sorted(KINDS.values()))
@@ -143,7 +144,7 @@ class Gossip:
 
         They are emitted after the event's other effects, so that those do not wait for the disk.
         """
-        self._table = StatementTable()
+        self._table = StatementTable(scope.kinds)
         self._peers: dict[NodeId, GossipPeer] = {}
         self._wants = WantList()
         self._anti_entropy = AntiEntropy(me, self._table, self._wants, revision)
@@ -210,6 +211,8 @@ class Gossip:
                 return self._on_message(node, peer, message, now) if peer else []
             case RecordsLoaded(records=records):
                 return self._receive(self._me, records, now)
+            case PresenceCarried():
+                return self._on_carried(event, now)
             case RosterLoaded(roster=roster):
                 return self._load_roster(roster, now)
             case TrustRevoked(node=node):
@@ -260,6 +263,8 @@ class Gossip:
         for entry in self._table.forget_expired(now):
             if isinstance(entry.statement.body, LinkState):
                 self._pacing.change(entry.statement.author, None)
+            if self._scope.is_local and entry.statement.author != self._me:
+                self._rows[:0] = _withdrawn(entry.statement, now)
             self._rows += self._saved.forget(entry)
 
     # --- our own statements -----------------------------------------------------------------------
@@ -288,10 +293,9 @@ class Gossip:
 
     def _sign_and_store(self, body: Body, ttl_ns: Duration, now: Instant) -> list[Effect]:
         self._sequence += 1
-        statement = Statement(self._me, self._sequence, now, ttl_ns, body)
-        hops = BEACON_HOPS if isinstance(body, Beacon) else HOPS_EVERYWHERE
+        statement = Statement(self._me, self._sequence, now, self._scope.ttl_ns(body, ttl_ns), body)
         entry = decode_entry(sign(statement, self._signer))
-        self._store(replace(entry, hops=hops), now)
+        self._store(replace(entry, hops=self._scope.hop_limit(body)), now)
         self._rows += self._saved.keep(entry, neighbour=False)
         return [*self._reserve(), _accepted(statement)]
 
@@ -363,6 +367,17 @@ class Gossip:
                 effects.append(CloseLink(peer.link, error.code))
         return effects
 
+    def _on_carried(self, carried: PresenceCarried, now: Instant) -> list[Effect]:
+        """Accept the presence that a packet brought from its source, without gossiping it."""
+        try:
+            entry = decode_entry(carried.record)
+            statement = entry.statement
+            if statement.author != carried.source or not isinstance(statement.body, Presence):
+                raise ProtocolError("bad-record", "a packet's record is not its source's presence")
+            return self._accept(self._me, entry, now, hops=0)
+        except ProtocolError as error:
+            return [refusal(carried.source, error)]
+
     def _read(self, node: NodeId, record: Record, now: Instant, hops: int) -> list[Effect]:
         """Decode a signed record from neighbour `node` and process its statement.
 
@@ -394,8 +409,7 @@ class Gossip:
             self._rows.append(Note("equivocation", {"author": statement.author, "via": node}))
         holders = self._wants.received(entry.tag, statement.sequence, node, now)
         if known is not None and not news:
-            if node in self._peers:
-                self._peers[node].on_stale(entry, known, now)
+            self._on_known(node, entry, known, now, hops)
             return []
         if statement.author == self._me and entry.tag in self._own_tags:
             return self._on_own(statement, known, node, now)
@@ -408,10 +422,27 @@ class Gossip:
         code = self._trust.refusal(statement, now)
         if code:
             return self._pending.refuse(code, PendingStatement(node, entry, hops), now)
-        if isinstance(statement.body, Beacon):
-            entry = replace(entry, hops=min(hops, BEACON_HOPS - 1))
+        if isinstance(statement.body, self._scope.kinds):
+            entry = replace(entry, hops=min(hops, self._scope.hops - 1))
         self._store(entry, now, holders)
         return self._on_stored(entry, now)
+
+    def _on_known(
+        self, node: NodeId, entry: StatementEntry, known: StatementEntry, now: Instant, hops: int
+    ) -> None:
+        """Handle a received statement that does not supersede the stored one, `known`.
+
+        In a neighbourhood, a copy that has come by a shorter path is passed on again, because no
+        digest would bring it to the nodes that the first copy had too few hops left for.
+        """
+        if self._scope.is_local and known.mark == entry.mark:
+            hops = min(hops, self._scope.hops - 1)
+            if hops > known.hops:
+                self._store(replace(known, hops=hops), now, (node,))
+            if hops + 2 < known.hops < HOPS_EVERYWHERE:
+                return  # our queued copy has more hops left than the neighbour's own
+        if node in self._peers:
+            self._peers[node].on_stale(entry, known, now)
 
     def _on_own(
         self, statement: Statement, known: StatementEntry | None, via: NodeId, now: Instant
@@ -474,7 +505,7 @@ class Gossip:
         wait_ns = self._pacing.delay_for(author, body)
         is_beacon = isinstance(body, Beacon)
         self._table.put(entry)
-        if give := is_beacon or author == self._me:
+        if give := isinstance(body, self._scope.kinds) or author == self._me:
             wait_ns = self._local_health.scale_wait(
                 min(wait_ns, FLUSH_NS), BEACON_WAIT_MAX_NS * is_beacon
             )
@@ -488,8 +519,11 @@ class Gossip:
         """Return whether it is safe to send a statement to a neighbour.
 
         Release 0.1.0 closes the link when it receives a statement of an unknown kind, so such
-        statements go only to neighbours that advertise the `CARRY` feature.
+        statements go only to neighbours that advertise the `CARRY` feature. A node that is not a
+        transit node keeps the hop-limited statements of others off its planned links.
         """
+        if not self._scope.is_transit and entry.hops != HOPS_EVERYWHERE:
+            return entry.statement.author == self._me or not self._peers[node].planned
         if not isinstance(entry.statement, CarriedStatement):
             return True
         known = self._table.get(tag_of(node, KINDS[Presence]))
@@ -500,15 +534,17 @@ class Gossip:
 
     def _connect(self, ready: LinkReady, now: Instant) -> list[Effect]:
         node = ready.node
-        peer = self._peers[node] = GossipPeer(ready.link, ready.delay_ns)
+        peer = self._peers[node] = GossipPeer(ready.link, ready.delay_ns, planned=ready.planned)
         self._wants.remove_peer(node)
         self._wants.add_peer(node, ready.delay_ns)
         self._anti_entropy.disconnect(node)
+        if self._scope.is_local:  # a suspend of a few minutes outlasts our own TTLs
+            self._rows += self._renew(now)
         self._forget_expired(now)
         presence = self._table.get(tag_of(node, KINDS[Presence]))
         self._rows += self._saved.keep(presence, neighbour=True)
-        beacons = [entry for entry in self._table.beacons() if entry.hops]
-        for entry in (*self._own_entries(), *beacons):
+        nearby = [e for e in self._table.hop_limited() if e.hops and self._may_have(node, e)]
+        for entry in (*self._own_entries(), *nearby):
             if entry is not self._table.roster.entries.get(entry.tag):
                 peer.to_send[entry.tag] = None
         effects = peer.flush(self._table, now)
@@ -545,6 +581,19 @@ class Gossip:
             if (entry := self._table.get(tag)) and self._may_have(node, entry):
                 peer.queue(tag, now, give=True)
         return peer.flush(self._table, now)
+
+
+def _withdrawn(statement: Statement, now: Instant) -> list[Effect]:
+    """Return the signals that undo an expired statement in the node's other state machines."""
+    match statement.body:
+        case Presence():
+            return [NodeForgotten(statement.author)]
+        case LinkState():
+            return [StatementAccepted(statement.author, LinkState((), ()), now)]
+        case SuspicionReport():
+            return [StatementAccepted(statement.author, SuspicionReport(()), now)]
+        case _:
+            return []
 
 
 def _accepted(statement: Statement) -> Effect:

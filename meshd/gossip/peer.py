@@ -70,6 +70,8 @@ class GossipPeer:
     """
     opened_with: int | None = None
     """Statement count in our initial digest on this link; None once the peer's digest arrives."""
+    planned: bool = False
+    """Whether the link is a planned one, as opposed to a standing link."""
 
     def mark_known(self, tag: int) -> None:
         """Remove a statement from all queues, because the neighbour already has it."""

@@ -18,11 +18,15 @@ from protocols.types import Instant, NodeId
 class StatementTable:
     """The newest known statement for each tag, layered over the preloaded roster.
 
-    A received statement overrides the roster's entry with the same tag. Beacons are excluded from
-    anti-entropy digests, because their hop limit means that neighbours hold different ones.
+    A received statement overrides the roster's entry with the same tag.
+
+    Args:
+        limited: The kinds of statement that have a hop limit. They are excluded from anti-entropy
+            digests, because neighbours hold different ones.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, limited: tuple[type, ...] = (Beacon,)) -> None:
+        self._limited = limited
         self.roster: Roster = EMPTY_ROSTER
         self._received: dict[int, StatementEntry] = {}
         self._index = TagIndex()
@@ -63,7 +67,7 @@ class StatementTable:
         ends = statement.issued_at + statement.ttl_ns
         if self._earliest_expiry is None or ends < self._earliest_expiry:
             self._earliest_expiry = ends
-        if not isinstance(statement.body, Beacon):
+        if not isinstance(statement.body, self._limited):
             self._index.put(entry.tag, entry.mark)
             self._whole = None
 
@@ -114,9 +118,9 @@ class StatementTable:
             {**self.roster.entries, **self._received}.values(), key=lambda entry: entry.key
         )
 
-    def beacons(self) -> list[StatementEntry]:
-        """Return the beacons (load reports) in the table, not counting those in the roster."""
-        return [e for e in self._received.values() if isinstance(e.statement.body, Beacon)]
+    def hop_limited(self) -> list[StatementEntry]:
+        """Return the statements that have a hop limit, not counting those in the roster."""
+        return [e for e in self._received.values() if isinstance(e.statement.body, self._limited)]
 
     def index(self, *, whole: bool) -> TagIndex:
         """Return the index from which anti-entropy digests are computed.
@@ -130,7 +134,7 @@ class StatementTable:
             self._whole = TagIndex(
                 (entry.tag, entry.mark)
                 for entry in {**self.roster.entries, **self._received}.values()
-                if not isinstance(entry.statement.body, Beacon)
+                if not isinstance(entry.statement.body, self._limited)
             )
         return self._whole
 

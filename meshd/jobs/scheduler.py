@@ -22,6 +22,7 @@ from meshd.core import (
     JobForgotten,
     JobRetried,
     JobSubmitted,
+    NodeForgotten,
     Note,
     PayloadArrived,
     PayloadLost,
@@ -219,7 +220,7 @@ class Scheduler:
                 return self._on_payload(event, now)
             case PayloadLost():
                 return coordinator.on_packet_lost(event, now)
-            case TrustRevoked(node=node):
+            case TrustRevoked(node=node) | NodeForgotten(node=node):
                 self.loads.exclude(node)
                 return []
             case VerdictChanged(node=node, verdict=verdict):

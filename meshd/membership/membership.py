@@ -21,6 +21,7 @@ from meshd.core import (
     Leaving,
     LinkLost,
     LinkReady,
+    NodeForgotten,
     Note,
     PlanLoaded,
     Publish,
@@ -178,7 +179,7 @@ class Membership:
             case LinkLost():
                 self._on_link_lost(event, now)
                 return self._publish_suspicions(now)
-            case TrustRevoked(node=node):
+            case TrustRevoked(node=node) | NodeForgotten(node=node):
                 return self._forget(node)
             case Leaving():
                 self._leaving = True
@@ -219,9 +220,7 @@ class Membership:
         return effects
 
     def _forget(self, node: NodeId) -> list[Effect]:
-        """Remove a node whose certificate is no longer valid from the membership; clear its
-        verdict.
-        """
+        """Remove a node whose certificate or presence is no longer valid, with its verdict."""
         self._missing.pop(node, None)
         self._epochs.pop(node, None)
         self._accusers.pop(node, None)

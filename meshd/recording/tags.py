@@ -77,5 +77,11 @@ TAGS: dict[type, str] = {
     core.BlobPushed: "BlobPushed",
     core.BlobUnwanted: "BlobUnwanted",
     core.BlobFailed: "BlobFailed",
+    core.FindPath: "FindPath",
+    core.PathFound: "PathFound",
+    core.LivenessHinted: "LivenessHinted",
+    core.NodeLocated: "NodeLocated",
+    core.PresenceCarried: "PresenceCarried",
+    core.NodeForgotten: "NodeForgotten",
 }
 """The stored name of each event, effect and signal class."""

@@ -168,6 +168,8 @@ class SiteDirectory:
         """Record that a member was removed, and give its site to the next most recent claimant."""
         if self.has(member.node, site := member.presence.site):
             self._changed[site] = self._latest(site)
+            if self._changed[site] is None and site not in self._listed:
+                del self._changed[site]
 
     def _latest(self, site: str) -> NodeId | None:
         """Return the most recent claimant of a site. A full scan is fine, as nodes rarely move."""
@@ -199,6 +201,9 @@ class TagDirectory:
 
     def add(self, node: NodeId) -> None:
         self._nodes.setdefault(tag_of(node), node)
+
+    def remove(self, node: NodeId) -> None:
+        self._nodes.pop(tag_of(node), None)
 
     def resolve(self, tags: Iterable[int]) -> list[NodeId]:
         """Return the nodes that have these tags, skipping tags that are not known yet."""

@@ -1,16 +1,20 @@
-"""One node's router: chooses next hops and predicts paths by contact graph routing.
+"""The interface of a node's router, and the view of the network that all routers keep.
 
-The `Router` handles events about a new contact plan, the node at each site, and links that differ
-from the plan. It combines the differences into an `Overlay` on the plan. `next_hop` routes a
-packet, `predict` finds the path between any two nodes, and `delays_from` gives the delays that
-placement needs.
+A `Router` follows the events about the node at each site and about links that differ from their
+prediction. `route` decides a packet's next hop, `predict` gives the path between two nodes, and
+`delays_from` gives the delays that placement needs.
+
+`PlanRouter` implements the interface with a contact plan, and `LatticeRouter` with source routing.
+The other machines of a node do not know which of them they have.
 """
 
 from __future__ import annotations
 
+from abc import ABC, abstractmethod
 from collections import ChainMap
-from collections.abc import Iterable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
+from typing import ClassVar, NamedTuple, TypeAlias
 
 from meshd.contacts.plan import Contact, ContactPlan
 from meshd.core import (
@@ -18,6 +22,10 @@ from meshd.core import (
     Event,
     LinkLost,
     LinkReady,
+    LivenessHinted,
+    NodeForgotten,
+    NodeLocated,
+    PathFound,
     PlanLoaded,
     Publish,
     RosterLoaded,
@@ -29,29 +37,23 @@ from meshd.core import (
     VerdictChanged,
 )
 from meshd.core.roster import EMPTY_ROSTER, Member, Roster
-from meshd.kernels.graph import FAR
-from meshd.routing.earliest_arrival import (
-    ArrivalHop,
-    ArrivalTree,
-    earliest_arrival,
-    earliest_arrival_at,
-    transmission_ns,
-)
 from meshd.routing.link_load import LinkLoad
 from meshd.routing.local_health import LocalHealth
 from meshd.routing.node_index import NodeIndex, SiteDirectory, TagDirectory, index_roster, pairs_of
 from meshd.routing.overlay import Overlay
-from meshd.routing.own_rule import RoutingView, rule_of, ruled_path
-from meshd.routing.route_cache import NOWHERE, DeadLinks, Delays, RouteCache
+from meshd.routing.route_cache import DeadLinks, Delays, RouteCache
 from meshd.routing.table import TableRequest
 from protocols.bounds import STANDING_MAX
-from protocols.forward import Packet, path_of
+from protocols.forward import Authenticator, Packet, authentic, is_authentic
 from protocols.record import LinkState, Presence, StandingLink
 from protocols.tag import tag_of
 from protocols.types import HOUR, Duration, Instant, NodeId
 
 LINK_STATE_TTL_NS = 24 * HOUR
 """Lifetime of the gossiped statement that lists a node's standing and failed links."""
+
+_ONLY_FOR_SUBCLASSES = (Started, StatementAccepted, PathFound, LivenessHinted, NodeLocated)
+"""The other events that a router receives, which do not change its view of the network."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +86,8 @@ class Prediction:
     at: Instant
     source: NodeId
     hops: tuple[PredictedHop, ...]
+    is_estimate: bool = False
+    """Whether no path is known yet, so that the only hop stands for an estimate of the whole."""
 
     @property
     def arrive(self) -> Instant:
@@ -94,11 +98,39 @@ class Prediction:
         return (self.source, *(hop.node for hop in self.hops))
 
 
-class Router:
+class Routing(NamedTuple):
+    """A router's decision about one packet."""
+
+    packet: Packet
+    """The packet to keep in custody and to send, whose header the router may have changed."""
+    hop: NextHop | None
+    """The next hop, or None if there is no route at the moment."""
+    effects: Sequence[Effect] = ()
+    is_searching: bool = False
+    """Whether the packet waits for a search, after which `PathFound` has it routed again."""
+
+
+class PlannedPeers(NamedTuple):
+    """The sites with which a node has an open contact, and when to ask for them again."""
+
+    sites: Sequence[int]
+    until: Instant | None
+    """The next time at which the sites may change, or None if they never do."""
+
+
+QueuedBytes: TypeAlias = Callable[[], Mapping[NodeId, int]]
+"""A function that returns the number of bytes that a node holds for each neighbour."""
+
+
+class Router(ABC):
     """The state machine that keeps one node's view of the network and computes routes over it.
 
-    It tracks the contact plan, the node at each site, and the links that differ from the plan.
+    This class tracks the node at each site and the links that differ from their prediction. A
+    subclass predicts the links and finds the routes.
     """
+
+    gossip_hops: ClassVar[int | None] = None
+    """Number of hops within which the router needs to know other nodes, or None for all nodes."""
 
     def __init__(self, me: NodeId, pace: int = 1) -> None:
         self._me = me
@@ -108,6 +140,9 @@ class Router:
         Timeouts that allow for software delays are multiplied by it.
         """
         self.plan: ContactPlan | None = None
+        """The contact plan, or None if there is none, as in a lattice."""
+        self.plan_ids = ("", "")
+        """The constellation digest and the link policy code by which links are predicted."""
         self._members: dict[NodeId, Member] = {}
         """Members that are not in the roster, or that have since signed a different presence."""
         self.members: Mapping[NodeId, Member] = self._members
@@ -140,6 +175,7 @@ class Router:
         match event:
             case PlanLoaded(plan=plan):
                 self.plan = plan
+                self.plan_ids = (plan.sky_digest, plan.policy_code)
             case RosterLoaded(roster=roster):
                 self._load_roster(roster)
             case StatementAccepted(author=author, body=Presence() as presence):
@@ -157,12 +193,12 @@ class Router:
                 return self._verdict_changed(node, verdict)
             case LinkReady() | LinkLost():
                 return self._link_changed(event, now)
-            case TrustRevoked(node=node):
+            case TrustRevoked(node=node) | NodeForgotten(node=node):
                 self._remove_member(node)
             case TimerFired():
                 return self._forget_ended(now)
             case _:
-                assert isinstance(event, Started | StatementAccepted)
+                assert isinstance(event, _ONLY_FOR_SUBCLASSES)
                 return []
         self._node_index = None
         return self._routes_changed()
@@ -300,17 +336,22 @@ class Router:
 
     # --- nodes and sites ------------------------------------------------------------------------
 
+    @abstractmethod
     def site(self, node: NodeId) -> int | None:
-        """Return the index of a node's site in the plan, or None if the node occupies none."""
-        member = self.members.get(node) if self.plan else None
-        if self.plan is None or member is None:
-            return None
-        site = member.presence.site
-        return self.plan.site_of(site) if self._sites.has(node, site) else None
+        """Return the index of a node's site in the constellation, or None if it has none."""
 
+    @abstractmethod
     def node_at(self, site: int) -> NodeId | None:
-        """Return the node that occupies a site of the plan, or None if the site is vacant."""
-        return self._sites.at(self.plan.names[site]) if self.plan else None
+        """Return the node that occupies a site, or None if the site is vacant."""
+
+    def is_mine(self, destination: NodeId) -> bool:
+        """Return whether packets with this destination are delivered at this node."""
+        return destination == self._me
+
+    @property
+    def is_transit(self) -> bool:
+        """Whether this node passes on the gossip of other nodes over its planned links."""
+        return True
 
     def name_of(self, node: NodeId) -> str:
         """Return a node's name, or its id if its presence is not known."""
@@ -339,111 +380,87 @@ class Router:
         """The neighbours whose link is down although their planned contact is still open."""
         return tuple(sorted(self._down))
 
+    @abstractmethod
     def contact(self, node: NodeId, now: Instant) -> Contact | None:
         """Return the planned contact with a neighbour that is open at `now`, or None."""
-        a = self.site(self._me)
-        b = self.site(node)
-        if self.plan is None or a is None or b is None:
-            return None
-        return self.plan.open_contact(a, b, now)
+
+    @abstractmethod
+    def planned_peers(self, now: Instant) -> PlannedPeers:
+        """Return the sites to which this node should have links at `now`."""
+
+    @abstractmethod
+    def light_time_ns(self, source: NodeId, destination: NodeId, at: Instant) -> Duration | None:
+        """Return the straight-line light time between two nodes, or None if one has no site."""
+
+    @abstractmethod
+    def peers_of(self, node: NodeId, now: Instant) -> list[NodeId]:
+        """Return the known nodes to which a node has a standing link or an open contact."""
+
+    @abstractmethod
+    def check_neighbour(self, plan_ids: tuple[str, str]) -> None:
+        """Check that packets can be exchanged with a neighbour.
+
+        Args:
+            plan_ids: The constellation digest and the link policy code in the neighbour's hello.
+
+        Raises:
+            ProtocolError: The link must be refused.
+        """
 
     def contact_end(self, node: NodeId, now: Instant) -> Instant | None:
         """Return when the current contact with a neighbour ends, or None if none is open."""
         contact = self.contact(node, now)
         return contact.finish if contact else None
 
+    # --- packets --------------------------------------------------------------------------------
+
+    def seal(self, packet: Packet, authenticator: Authenticator) -> Packet:
+        """Complete the header of a packet that this node is the source of, and authenticate it."""
+        return authentic(packet, authenticator)
+
+    def is_genuine(self, packet: Packet, authenticator: Authenticator) -> bool:
+        """Return whether a packet to or from this node was sealed by the source that it names."""
+        return is_authentic(packet, self._me, authenticator)
+
+    @abstractmethod
+    def route(self, packet: Packet, now: Instant, queued: QueuedBytes) -> Routing:
+        """Decide where a packet in this node's custody goes next.
+
+        Raises:
+            InputError: The packet must be dropped, and its source told the error's code.
+        """
+
+    @abstractmethod
+    def learn_from(self, packet: Packet, now: Instant) -> tuple[list[Effect], list[Effect]]:
+        """Take note of a packet that ends at this node, because it is delivered or dropped.
+
+        Returns:
+            The effects that must precede the delivery, and the writes that may follow it.
+        """
+
+    @abstractmethod
+    def best_relay(
+        self, nodes: Iterable[NodeId], destination: NodeId, at: Instant
+    ) -> NodeId | None:
+        """Return the neighbour to which a waiting packet is passed when this node shuts down.
+
+        The result is one of `nodes`, or None if none of them is known to have a route.
+        """
+
     # --- routes ---------------------------------------------------------------------------------
 
+    @abstractmethod
     def next_hop(
         self, destination: NodeId, now: Instant, dead: DeadLinks = (), size_bytes: int = 0
     ) -> NextHop | None:
-        """Return the first hop of the earliest-arrival route to `destination`, or None if none.
+        """Return the first hop of the best route to `destination`, or None if none.
 
         Args:
             dead: Links that the packet has found dead, which the route must avoid.
             size_bytes: Size of the packet. Only contacts that last long enough to send it are used.
         """
-        vertex = self.node_index.vertex.get(destination)
-        if vertex is None:
-            return None
-        # All packets of a tick reuse the search for the tick's first departure.
-        start = self._cache.departure_time(now, dead)
-        tree = self._cache.path_tree(
-            (vertex, size_bytes, dead), lambda: self._search(vertex, start, dead, size_bytes)
-        )
-        hop = tree.first_hop(vertex)
-        if hop is not None and hop.depart < now and not self._still_open(hop, now, size_bytes):
-            tree = self._search(vertex, now, dead, size_bytes)
-            hop = tree.first_hop(vertex)
-        arrive = tree.arrival(vertex)
-        if hop is None or arrive is None:
-            return None
-        late = max(0, now - hop.depart)
-        return NextHop(
-            self.node_index.node[hop.node],
-            hop.depart + late,
-            arrive + late,
-            hop.arrive - hop.depart,
-        )
 
-    def is_ruled(self, source: NodeId, destination: NodeId) -> bool:
-        """Return whether a user's routing rule, instead of the built-in one, applies to two nodes.
-
-        A user's rule knows only the sites of the plan, so both nodes must occupy one.
-        """
-        if self.plan is None or self.plan.routing is None:
-            return False
-        return None not in (self.site(source), self.site(destination))
-
-    def ruled_hop(
-        self, packet: Packet, now: Instant, queued: Mapping[NodeId, int]
-    ) -> NextHop | None:
-        """Return the next hop that the user's routing rule chooses, or None if the packet must
-        wait.
-
-        The result's `arrive` is the arrival at that neighbour, not at the destination.
-
-        Args:
-            queued: The number of bytes that this node holds for each neighbour.
-
-        Raises:
-            InputError: "bad-function" if the rule fails or returns an invalid value.
-        """
-        rule = rule_of(self.plan)
-        index = self.node_index
-        assert rule is not None and self.plan is not None
-        load = {index.vertex[node]: size for node, size in queued.items() if node in index.vertex}
-        view = RoutingView(self.plan, self._without(packet.dead), now, load)
-        ends = index.vertex[self._me], index.vertex[packet.destination]
-        decision = rule.decide(view, ends, path_of(packet), len(packet.payload))
-        if decision is None:
-            return None
-        hop, path = decision
-        return NextHop(index.node[hop.node], hop.depart, hop.arrive, hop.arrive - hop.depart, path)
-
-    def _still_open(self, hop: ArrivalHop, now: Instant, size_bytes: int) -> bool:
-        """Return whether a first hop that was cached earlier in the tick can still be taken."""
-        if hop.standing:
-            return True
-        here = self.node_index.vertex[self._me]
-        contact = self.plan.open_contact(here, hop.node, now) if self.plan else None
-        return (
-            contact is not None
-            and now + transmission_ns(size_bytes, contact.rate_bps) <= contact.finish
-        )
-
-    def _search(self, target: int, start: Instant, dead: DeadLinks, size_bytes: int) -> ArrivalTree:
-        here = self.node_index.vertex[self._me]
-        return earliest_arrival_at(self.plan, here, start, self._without(dead), target, size_bytes)
-
-    def _without(self, dead: DeadLinks) -> Overlay:
-        """Return this node's overlay with the given dead links added."""
-        overlay = self.overlay
-        if not dead:
-            return overlay
-        met = frozenset(pairs_of(self.node_index.vertex, list(dead)))
-        return Overlay(overlay.absent, overlay.dead | met, overlay.standing)
-
+    @abstractmethod
     def predict(
         self,
         source: NodeId,
@@ -454,7 +471,7 @@ class Router:
     ) -> Prediction | None:
         """Predict the path of a packet between any two known nodes, for a departure at `at`.
 
-        The path is the earliest-arrival route, or the choice of the user's rule if one applies.
+        The call never changes the router's decisions, so it may be made between events.
 
         Args:
             size_bytes: Adds the transmission time of this many bytes. With 0, the prediction is for
@@ -464,20 +481,6 @@ class Router:
         Returns:
             None if either node is unknown or no path exists.
         """
-        index = self.node_index
-        a = index.vertex.get(source)
-        b = index.vertex.get(destination)
-        if a is None or b is None:
-            return None
-        if self.is_ruled(source, destination):
-            path = ruled_path(self.plan, (a, b), at, self._without(dead), size_bytes)
-        else:
-            tree = earliest_arrival_at(self.plan, a, at, self._without(dead), b, size_bytes)
-            path = None if tree.arrival(b) is None else tree.path(b)
-        if path is None:
-            return None
-        hops = tuple(PredictedHop(index.node[h.node], h.depart, h.arrive) for h in path)
-        return Prediction(at, source, hops)
 
     def round_trip(self, destination: NodeId, at: Instant) -> tuple[Prediction, Prediction] | None:
         """Predict the path to `destination` and that of an immediate reply.
@@ -489,33 +492,9 @@ class Router:
         back = self.predict(destination, self._me, there.arrive) if there else None
         return (there, back) if there and back else None
 
+    @abstractmethod
     def is_reachable(self, node: NodeId, now: Instant, wait_ns: Duration) -> bool:
         """Return whether the route to a node waits at most `wait_ns` in total for contacts."""
-        path = None if self._is_cut_off(node) else self.predict(self._me, node, now)
-        if path is None:
-            return False
-        return path.arrive - now - sum(hop.arrive - hop.depart for hop in path.hops) <= wait_ns
-
-    def _is_cut_off(self, node: NodeId) -> bool:
-        """Return whether every planned link that could lead to a node is unusable.
-
-        This is a shortcut for `is_reachable`. A search for a dead node would visit the whole mesh,
-        and every node would run it.
-        """
-        plan = self.plan
-        overlay = self.overlay
-        vertex = self.node_index.vertex
-        site = vertex.get(node)
-        here = vertex[self._me]
-        if plan is None or overlay.standing or site is None or site == here or site >= plan.n_sites:
-            return False
-        peers = (contact.peer for contact in plan.contacts_of(site))
-        return all(
-            (min(site, peer), max(site, peer)) in overlay.dead
-            or peer in overlay.absent
-            or (plan.kinds[peer] == "ground" and peer != here)
-            for peer in peers
-        )
 
     def standing_delay_ns(self, node: NodeId) -> Duration:
         """Return the measured one-way delay of the standing link to a neighbour, or 0 if none."""
@@ -537,47 +516,24 @@ class Router:
         """Return the inputs for this node's forwarding table, so that a thread can compute it."""
         return TableRequest(self._me, self.plan, self.overlay, self.node_index.vertex)
 
+    @abstractmethod
     def first_hop_to(self, node: NodeId, now: Instant) -> NodeId | None:
-        """Return the neighbour through which the earliest-arrival route to `node` leads.
+        """Return the neighbour through which the best route to `node` leads.
 
         The result is None if `node` is this node or is unreachable.
         """
-        hop = self._tree(self._me, now).first_hop(self.node_index.vertex.get(node, -1))
-        return None if hop is None else self.node_index.node[hop.node]
 
+    @abstractmethod
     def delays_from(self, node: NodeId, now: Instant) -> Delays:
         """Return the one-way delay from `node` to every reachable node, cached for this tick.
 
         The mapping is empty if `node` is unknown or gone.
         """
-        vertex = self.node_index.vertex.get(node)
-        if vertex is None or self._verdicts.get(node) == "gone":
-            return NOWHERE
-        self._cache.advance(now)
-        return self._cache.delays(vertex, lambda: self._delays(node, self._tree(node, now)))
 
+    @abstractmethod
     def peek_delays_from(self, node: NodeId, at: Instant) -> Delays:
         """Return the delays like `delays_from`, but without using or filling the search cache.
 
         Use this outside event handling. A cached tree would be reused by later events, whereas a
         replay, which lacks this call, would search from another instant and diverge.
         """
-        vertex = self.node_index.vertex.get(node)
-        if vertex is None or self._verdicts.get(node) == "gone":
-            return NOWHERE
-        return self._delays(node, earliest_arrival(self.plan, vertex, at, self.overlay))
-
-    def _delays(self, node: NodeId, tree: ArrivalTree) -> Delays:
-        """Convert a tree to delays, measured from its own departure, which may be a tick old."""
-        when = tree.arrivals()
-        start = int(when[self.node_index.vertex[node]])
-        assert start < FAR
-        return Delays(self.node_index, when, start)
-
-    def _tree(self, root: NodeId, now: Instant) -> ArrivalTree:
-        """Return the paths from `root` to all nodes, cached from its first search in this tick."""
-        start = self._cache.departure_time(now, ()) if root == self._me else now
-        self._cache.advance(now)
-        vertex = self.node_index.vertex[root]
-        overlay = self.overlay
-        return self._cache.tree(vertex, lambda: earliest_arrival(self.plan, vertex, start, overlay))

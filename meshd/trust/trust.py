@@ -5,6 +5,7 @@ from __future__ import annotations
 from meshd.core import (
     Effect,
     Event,
+    NodeForgotten,
     Note,
     RosterLoaded,
     Started,
@@ -113,6 +114,9 @@ class Trust:
                 for node, member in roster.members.items():
                     if member.presence.certificate is not None:
                         self._remember(node, decode_certificate(member.presence.certificate))
+            case NodeForgotten(node=node):
+                self._certificates.pop(node, None)
+                self._excluded.pop(node, None)
             case Started():
                 if self.policy.certificate is not None:
                     self._remember(self._me, decode_certificate(self.policy.certificate))

@@ -16,6 +16,7 @@ import msgspec
 
 from meshd.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.jobs.shard_runner import WorkPolicy
+from meshd.node import work_at
 from meshd.power.spacecraft import spacecraft_named
 from meshd.sky import parse_duration
 from protocols.errors import InputError
@@ -270,11 +271,14 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
         upsets_per_h=node.upsets_per_h,
         check_invariants=scenario.invariants and mode == "full",
         drops_lost_frames=scenario.link.lost_frames == "dropped",
+        lattice=setting.lattice,
     )
     world = _world_type(scenario, setting, mode)(seed, setting.plan, scenario.start, options)
     flying = WorkPolicy(node.slots, craft=spacecraft_named(node.craft))
     for name, kind in zip(setting.names, setting.kinds, strict=True):
         work = flying if kind == "satellite" else WorkPolicy(node.ground_slots)
+        if setting.lattice is not None:
+            work = work_at(setting.lattice, name, work)
         world.add(name, name if setting.is_site(name) else "", work, node.speed)
     asleep = set(select_nodes(setting.names, node.asleep, "node.asleep")) if node.asleep else set()
     world.start(*(name for name in setting.names if name not in asleep))

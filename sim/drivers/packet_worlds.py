@@ -18,7 +18,7 @@ from meshd.contacts.plan import ContactPlan
 from meshd.core import Event, FrameReceived, PayloadOffered, PlanLoaded, RosterLoaded
 from meshd.forwarding.echo import PING_PORT
 from meshd.node import Node
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from meshd.sky import parse_duration
 from protocols.bounds import HOP_LIMIT_MAX
 from protocols.forward import MAC_BYTES, Hop, Packet, PacketIds
@@ -87,7 +87,7 @@ class PlannedWorld(PathWorld):
         the run in chronological order.
         """
         self.links.follow_plan(self.plan, end)
-        router = Router(self.hosts_by_index[0].id)
+        router = PlanRouter(self.hosts_by_index[0].id)
         for event in (RosterLoaded(self.roster), PlanLoaded(self.plan)):
             router.handle(event, self.now)
         ids = {name: PacketIds(host.id, APPLICATION_IDS) for name, host in self.hosts.items()}

@@ -56,7 +56,7 @@ FINAL_STATUSES = {
 FORGERY_CODES = ("bad-signature", "record-from-future")
 """The codes with which a node reports that it has rejected a forged or future-dated record."""
 
-DECODED_TAGS = {b"\xa6packet", b"\xa7records", b"\xa5hello"}
+DECODED_TAGS = {b"\xa6packet", b"\xa6routed", b"\xa7records", b"\xa5hello"}
 """The msgpack-encoded tags of the received messages that are decoded for the invariants."""
 
 

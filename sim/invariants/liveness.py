@@ -50,11 +50,14 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder) -> None:
         )
     living = [host for host in simulator.hosts.values() if host.node is not None]
     graph = _links(simulator, living)
-    for component in sorted(nx.strongly_connected_components(graph), key=min):
-        names = sorted(component)
-        _members([simulator.host(name) for name in names], simulator.now - NEWS_NS)
-        for name in names:
-            _routes(simulator, graph, name, names)
+    if any(host.config.lattice for host in living):
+        _neighbourhoods(simulator, graph)
+    else:
+        for component in sorted(nx.strongly_connected_components(graph), key=min):
+            names = sorted(component)
+            _members([simulator.host(name) for name in names], simulator.now - NEWS_NS)
+            for name in names:
+                _routes(simulator, graph, name, names)
     for host in living:
         _check_drained(simulator, host)
         check_running_sums(host)
@@ -183,6 +186,30 @@ def _members(hosts: list[Host], lately: Instant) -> None:
         for key, sequence in newest.items():
             level = held.get(key, 0) == sequence
             require(level, "gossip has converged", host.name, *key, held.get(key), sequence)
+
+
+def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph) -> None:
+    """Check that each satellite of a lattice knows those in its neighbourhood, and can reach them.
+
+    Links that have only just come up do not count, because gossip is still crossing them.
+    """
+    stations = _stations(simulator)
+
+    def is_settled(here: str, there: str) -> bool:
+        contact = _contact(simulator, simulator.host(here), simulator.host(there))
+        return contact is not None and simulator.now - contact.begin > NEWS_NS
+
+    settled = nx.DiGraph(e for e in graph.edges if stations.isdisjoint(e) and is_settled(*e))
+    for name in sorted(settled):
+        host = simulator.host(name)
+        router = _node(host).router
+        for near in sorted(nx.ego_graph(settled, name, router.gossip_hops)):
+            other = simulator.host(near)
+            known = router.members.get(other.id)
+            is_known = known is not None and known.presence == other.presence
+            require(is_known, "every node knows its neighbourhood", name, near)
+            way = router.predict(host.id, other.id, simulator.now)
+            require(way is not None, "every reachable node has a route", name, near)
 
 
 def _routes(simulator: Simulator, graph: nx.DiGraph, name: str, names: list[str]) -> None:

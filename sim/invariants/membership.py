@@ -64,6 +64,8 @@ class DetectorAccuracy(Invariant):
             case Started():
                 self._down.discard(host.id)
                 self._trouble[host.id] = local_time
+                is_transit = host.node is None or host.node.router.is_transit
+                self._stations.update(() if is_transit else (host.id,))
             case PlanLoaded(plan=plan):
                 site = plan.site_of(host.config.site)
                 if site is not None and plan.kinds[site] == "ground":

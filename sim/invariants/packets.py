@@ -10,8 +10,7 @@ from meshd.core import Effect, Event, Note, PayloadArrived, PayloadLost, SendFra
 from meshd.forwarding.batching import PARCEL_PORT
 from meshd.forwarding.custody import Key, custody_row, restore_packets
 from protocols import LinkMessage
-from protocols.bounds import HOP_LIMIT_MAX
-from protocols.forward import Accepted, Packet, Refused, covered
+from protocols.forward import Accepted, Packet, Refused, covered, hop_limit_max
 from protocols.gossip import Listing
 from protocols.priority import Priority
 from protocols.record import Verifier
@@ -20,7 +19,10 @@ from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, require
 from sim.outcomes.recorder import OutcomeRecorder, packets_held_at
 
-DECODED_SENT_TAGS = {b"\xa6packet", b"\xa8accepted", b"\xa7refused", b"\xa7listing"}
+PACKET_TAGS = (b"\xa6packet", b"\xa6routed")
+"""The msgpack-encoded tags of the messages that are packets."""
+
+DECODED_SENT_TAGS = {*PACKET_TAGS, b"\xa8accepted", b"\xa7refused", b"\xa7listing"}
 """The msgpack-encoded tags of the sent messages that `ForwardingRules` decodes and checks."""
 
 LONG_NS = 5_000_000_000
@@ -109,7 +111,7 @@ class ForwardingRules(Invariant):
             packet.id,
         )
         require(
-            hops <= min(packet.hop_limit, HOP_LIMIT_MAX) + 1,
+            hops <= min(packet.hop_limit, hop_limit_max(packet)) + 1,
             "a packet stays within its hop limit",
             packet.id,
             hops,
@@ -203,7 +205,8 @@ class CustodyConservation(Invariant):
         delivered it.
         """
         assert host.node is not None
-        if packet.destination == host.id and packet.id in host.node.forwarder.tables().delivered:
+        is_here = host.node.router.is_mine(packet.destination)
+        if is_here and packet.id in host.node.forwarder.tables().delivered:
             self._settled.add(packet.id)
 
     def _given_up(self, effect: Effect) -> None:
@@ -272,11 +275,12 @@ class SourceAuthenticity(Invariant):
         local_time: Instant,
     ) -> None:
         for effect in effects:
-            if isinstance(effect, SendFrame) and message_tag(effect.frame) == b"\xa6packet":
+            if isinstance(effect, SendFrame) and message_tag(effect.frame) in PACKET_TAGS:
                 sent = protocols.LINK.decode(effect.frame)
                 if isinstance(sent, Packet) and sent.source == host.id and len(sent.hops) == 1:
                     self._sent.add(hash(covered(sent)))
-        if isinstance(message, Packet) and message.destination == host.id:
+        assert host.node is not None
+        if isinstance(message, Packet) and host.node.router.is_mine(message.destination):
             self._received(host, message)
 
     def _received(self, host: Host, packet: Packet) -> None:

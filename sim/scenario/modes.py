@@ -94,6 +94,7 @@ def _need_of_whole_nodes(scenario: Scenario, use: ScriptUse) -> str:
     tags = [str(action.__struct_config__.tag) for action in others]
     calls = sorted(use.members & _WORK_CALLS)
     needs = {
+        "the link policy lattice needs whole nodes": scenario.link.isl == "lattice",
         "this scenario has jobs": scenario.jobs,
         "this scenario has letters": scenario.letters,
         "[liveness] needs invariant checks": scenario.liveness,

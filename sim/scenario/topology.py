@@ -9,6 +9,7 @@ from pathlib import Path
 from meshd.adapters.sky_files import check_memory, load_stations, read_sky_documents
 from meshd.contacts import ContactPlan, LinkPolicy, build_plan, plan_from_contacts, policy_with
 from meshd.contacts.link_policy import routing_of
+from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.own_rule import check_rule
 from meshd.sky import Kind, Sky, parse_duration, sky_from_preset
 from meshd.sky.rules import SKY_RULES
@@ -16,6 +17,7 @@ from meshd.sky.sources import LoadedSky, sky_from_documents
 from protocols.errors import MeshError
 from protocols.types import MINUTE, Duration
 from sim.scenario.errors import ScenarioError
+from sim.scenario.lattice_plan import check_whole_lattice, plan_of_lattice
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.own_functions import KEYS, function_rules
 from sim.scenario.schema import LinkRules, RosterKind, Scenario, Subset
@@ -56,6 +58,8 @@ class Topology:
     folder: Path = Path()
     """The folder that contains the scenario's files."""
     warnings: tuple[str, ...] = ()
+    lattice: LatticeSpec | None = None
+    """The lattice by which the nodes route, if any. `plan` then only drives the simulated links."""
 
     def is_site(self, name: str) -> bool:
         """Return whether the contact plan has a satellite or station with this name."""
@@ -80,6 +84,10 @@ def build_topology(scenario: Scenario, folder: Path) -> Topology:
     span = scenario.start, scenario.end + PLAN_MARGIN_NS
     loaded = _sky(scenario, folder).during(*span)
     sky = loaded.sky
+    policy = _checked_policy(scenario.link, sky, folder)
+    lattice = LatticeSpec.of(sky, policy)
+    if lattice is not None:
+        check_whole_lattice(lattice.lattice)
     kinds = dict(zip(sky.names, sky.kinds, strict=True))
     satellites = tuple(name for name in sky.names if kinds[name] == "satellite")
     if not scenario.catalog:  # for a catalogue, `_sky` has already applied the subset
@@ -88,8 +96,10 @@ def build_topology(scenario: Scenario, folder: Path) -> Topology:
     _check_size(scenario, len(names))
     try:
         check_memory(sky.n_sites, span[1] - span[0])
-        policy = _policy(scenario.link, sky, folder)
-        plan = check_rule(build_plan(sky, policy, *span))
+        if lattice is None:
+            plan = check_rule(build_plan(sky, policy, *span))
+        else:
+            plan = plan_of_lattice(lattice.lattice, *span)
     except ScenarioError:
         raise
     except MeshError as error:
@@ -97,7 +107,9 @@ def build_topology(scenario: Scenario, folder: Path) -> Topology:
         raise ScenarioError(error.message, where) from None
     warnings = tuple(loaded.warnings(scenario.start)) if scenario.catalog else ()
     own = tuple(kinds[name] for name in names)
-    return Topology(names, own, plan, sky, policy, folder=folder, warnings=warnings)
+    return Topology(
+        names, own, plan, sky, policy, folder=folder, warnings=warnings, lattice=lattice
+    )
 
 
 def roster_of(scenario: Scenario, nodes: int) -> RosterKind:
@@ -108,6 +120,8 @@ def roster_of(scenario: Scenario, nodes: int) -> RosterKind:
     """
     if scenario.node.roster is not None:
         return scenario.node.roster
+    if scenario.link.isl == "lattice":
+        return "neighbours"
     is_asked = any(clause.startswith("known_") for clause in scenario.expect)
     return "all" if nodes > LARGE_MESH_NODES and not is_asked else "neighbours"
 
@@ -202,10 +216,15 @@ def _subset(subset: Subset, names: tuple[str, ...]) -> tuple[str, ...]:
     return matches[:: subset.every][: subset.count_max]
 
 
-def _policy(link: LinkRules, sky: Sky, folder: Path) -> LinkPolicy:
+def _checked_policy(link: LinkRules, sky: Sky, folder: Path) -> LinkPolicy:
     """Return the constellation's default link policy with the scenario's overrides applied."""
     others = (*KEYS, "loss", "lost_frames")
     rules = {
         name: getattr(link, name) for name in LinkRules.__struct_fields__ if name not in others
     }
-    return policy_with(sky, rules | function_rules(link, folder))
+    try:
+        return policy_with(sky, rules | function_rules(link, folder))
+    except ScenarioError:
+        raise
+    except MeshError as error:
+        raise ScenarioError(error.message, "link") from None

@@ -12,7 +12,7 @@ from meshd.placement.constraints import PlacementConstraints
 from meshd.placement.node_loads import LoadTable
 from meshd.placement.request import USUAL, PlacementRequest
 from meshd.placement.transfer_cost import TransferCosts
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from meshd.sky import parse_time, sky_from_preset
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.record import Beacon, Power, Presence
@@ -54,7 +54,7 @@ def _decisions(
     sky = sky_from_preset("starlink-1")
     plan = build_plan(sky, policy_for(sky), AT, AT + 5 * MINUTE)
     nodes = [NodeId(f"node-{site:04}") for site in range(plan.n_sites)]
-    router = Router(nodes[0])
+    router = PlanRouter(nodes[0])
     router.handle(PlanLoaded(plan), AT)
     for node, site in zip(nodes, plan.names, strict=True):
         router.handle(StatementAccepted(node, Presence(node, site, ()), AT), AT)

@@ -21,7 +21,7 @@ from meshd.core import Effect, JobSubmitted, PayloadOffered, PlanLoaded, Stateme
 from meshd.core.revision import REVISION
 from meshd.jobs.coordinator import JobCoordinator
 from meshd.placement.node_loads import LoadTable
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from protocols.cid import cid_of
 from protocols.job import Finished, Leased, Offer, Renew, ResultReady, ResultStored
 from protocols.jobspec import JobSpec, ShardSpec
@@ -85,7 +85,7 @@ class Ballot:
     def __init__(self, voters: Voters, seed: int, revision: int) -> None:
         nodes = [NodeId(f"n{site}") for site in range(voters.nodes + 1)]
         star = [(0, site, 0, HOUR) for site in range(1, len(nodes))]
-        router = Router(LEADER)
+        router = PlanRouter(LEADER)
         router.handle(
             PlanLoaded(plan_from_contacts(("satellite",) * len(nodes), star, MILLISECOND)), 0
         )

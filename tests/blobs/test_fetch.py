@@ -33,6 +33,7 @@ from meshd.core import (
     TimerFired,
     WriteBlob,
 )
+from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from protocols.blob import BlobMessage, Chunk, Missing, Want
 from protocols.bounds import CHUNK_BYTES_MAX
@@ -62,7 +63,7 @@ CID = cid_of(DATA)
 
 
 def new_blobs(*blobs: bytes) -> Blobs:
-    fetcher = Blobs(ME, Router(ME))
+    fetcher = Blobs(ME, PlanRouter(ME))
     fetcher.handle(Started(blobs=tuple(cid_of(blob) for blob in blobs)), T0)
     return fetcher
 
@@ -320,7 +321,7 @@ def test_a_kept_blob_survives_restarts_and_releases() -> None:
     assert blobs.handle(BlobKept(CID, True), T0) == []
     assert want(blobs) == [BlobStored(CID, 0)]
     assert blobs.handle(BlobUnwanted(CID), T0) == []
-    restarted = Blobs(ME, Router(ME))
+    restarted = Blobs(ME, PlanRouter(ME))
     restarted.handle(Started(((row.key, b""),), (CID,)), T0)
     assert restarted.next_deadline() is None and restarted.pins.kept() == (CID,)
     removed = [Persist(row.key, None), ReleaseBlob(CID)]

@@ -27,7 +27,7 @@ from meshd.core import (
     TimerFired,
     WriteBlob,
 )
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from protocols.blob import Chunk, Want
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.cid import cid_of
@@ -57,7 +57,7 @@ WRITTEN = WriteBlob(CID, 0, DATA, len(DATA))
 
 
 def new_blobs(*blobs: bytes) -> Blobs:
-    fetcher = Blobs(ME, Router(ME))
+    fetcher = Blobs(ME, PlanRouter(ME))
     fetcher.handle(Started(blobs=tuple(cid_of(blob) for blob in blobs)), T0)
     return fetcher
 

@@ -8,7 +8,7 @@ import protocols
 from meshd.blobs import server
 from meshd.blobs.blobs import Blobs
 from meshd.core import Effect, PayloadAccepted, PayloadArrived, PayloadLost, ReadBlob
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from protocols.blob import Want
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.cid import cid_of
@@ -34,7 +34,7 @@ CID_2 = cid_of(b"2")
 
 
 def machine() -> Blobs:
-    return Blobs(ME, Router(ME))
+    return Blobs(ME, PlanRouter(ME))
 
 
 def request(

@@ -30,7 +30,7 @@ from meshd.forwarding.bootstrap import (
 )
 from meshd.forwarding.neighbours import Neighbours
 from meshd.gossip.saved_statements import SAVED_ROW
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from protocols.record import Presence, Statement, sign
 from protocols.types import HOUR, SECOND, LinkId, NodeId
 from sim.engine.identity import modelled_signer
@@ -51,7 +51,7 @@ L1 = LinkId(1)
 def new_bootstrap(
     *named: tuple[NodeId, str], rows: tuple[tuple[str, bytes], ...] = ()
 ) -> Bootstrap:
-    bootstrap = Bootstrap(Neighbours(ME, "me", Router(ME), open_trust(ME)), named)
+    bootstrap = Bootstrap(Neighbours(ME, "me", PlanRouter(ME), open_trust(ME)), named)
     assert bootstrap.handle(Started(rows), T0) == []
     return bootstrap
 
@@ -131,7 +131,7 @@ def test_bootstrap_addresses_are_bounded(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_a_bootstrap_link_is_not_saved_for_a_restart() -> None:
-    neighbours = Neighbours(ME, "me", Router(ME), open_trust(ME))
+    neighbours = Neighbours(ME, "me", PlanRouter(ME), open_trust(ME))
     neighbours.handle(Started(), T0)
     effects = neighbours.handle(StandingLinkRequested(A, "/at/A", keep=False), T0)
     assert effects == [OpenLink(A, ("/at/A",))]

@@ -33,7 +33,7 @@ from meshd.forwarding import custody as limits
 from meshd.forwarding.echo import Echo
 from meshd.forwarding.forwarder import LINK_NEWS_NS, Forwarder
 from meshd.forwarding.neighbours import Neighbours
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from protocols import LinkMessage
 from protocols.bounds import PAYLOAD_BYTES_MAX
 from protocols.forward import Accepted, Hop, Packet, Refused, Undelivered, authentic
@@ -79,7 +79,7 @@ class ForwarderHarness:
     def __init__(self, me: NodeId, contacts: list[tuple[int, int, int, int]]) -> None:
         plan = plan_from_contacts(("satellite",) * 4, contacts, light, (T0, END))
         self.me = me
-        self.router = Router(me)
+        self.router = PlanRouter(me)
         self.neighbours = Neighbours(me, "", self.router, open_trust(me))
         self.forwarder = Forwarder(me, self.router, self.neighbours, modelled_authenticator(me))
         self.router.handle(PlanLoaded(plan), T0)

@@ -31,7 +31,7 @@ from meshd.forwarding import neighbours as limits
 from meshd.forwarding.dialing import DialBackoff
 from meshd.forwarding.handshake import REFUSALS_MAX, LinkRefusals
 from meshd.forwarding.neighbours import Neighbours
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from protocols.forward import Accepted
 from protocols.link import FEATURES, VERSION, Bye, Hello
 from protocols.record import Presence
@@ -62,7 +62,7 @@ class NeighboursHarness:
     def __init__(self, me: NodeId, begin: int = BEGIN, next_begin: int = FINISH) -> None:
         self.me = me
         self.other = B if me == A else A
-        self.router = Router(me)
+        self.router = PlanRouter(me)
         self.neighbours = Neighbours(me, me, self.router, open_trust(me))
         contacts = [(0, 1, begin, FINISH)]
         if next_begin > FINISH:
@@ -332,7 +332,7 @@ def test_standing_link_is_kept_outside_contacts_and_over_restarts() -> None:
     assert harness.hello(L1, T0) == [LinkReady(L1, A, False, 0)]
     assert harness.wake() == (BEGIN, [])
     assert harness.wake() == (FINISH, [])
-    restarted = Neighbours(B, "B", Router(B), open_trust(B))
+    restarted = Neighbours(B, "B", PlanRouter(B), open_trust(B))
     assert restarted.handle(Started(rows=(("standing/A", b"/x"),)), T0) == [OpenLink(A, ("/x",))]
 
 

@@ -29,7 +29,7 @@ from meshd.jobs.leases import CLAIM_WINDOW_NS, FAILURES_MAX
 from meshd.jobs.states import JobStatus, Phase, ShardRow
 from meshd.placement.explain import FIRST
 from meshd.placement.node_loads import LoadTable
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from protocols.cid import cid_of
 from protocols.job import (
     Accept,
@@ -73,7 +73,7 @@ class CoordinatorHarness:
         plan = plan_from_contacts(
             ("satellite",) * 4, star, lambda a, b, at: max(a, b) * 10 * MILLISECOND
         )
-        self.router = Router(A)
+        self.router = PlanRouter(A)
         self.router.handle(PlanLoaded(plan), T0)
         for site, node in enumerate(NODES):
             self.router.handle(StatementAccepted(node, Presence(node, f"n{site}", ()), T0), T0)

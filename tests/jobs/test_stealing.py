@@ -10,7 +10,7 @@ from test_shard_runner import messages as runner_messages
 from meshd.core import LinkReady, StatementAccepted
 from meshd.jobs.stealing import WorkStealing
 from meshd.placement.node_loads import LoadTable
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from protocols.job import Accept, Release, Steal, Yield
 from protocols.jobspec import PlacementSpec
 from protocols.record import Beacon, Presence
@@ -30,7 +30,7 @@ pytestmark = pytest.mark.usefixtures("no_probes")
 
 def stealing_with_queue(wait_ns: int) -> WorkStealing:
     """Return the work stealing of a node whose neighbour reports a queue wait of `wait_ns`."""
-    router = Router(ME)
+    router = PlanRouter(ME)
     router.handle(LinkReady(LinkId(1), NEAR, False, 5 * MILLISECOND), T0)
     for node in (ME, NEAR):
         router.handle(StatementAccepted(node, Presence(node, "", ()), T0), T0)

@@ -32,6 +32,7 @@ from meshd.letters import outbox as outbox_module
 from meshd.letters import quotas
 from meshd.letters.letters import Letters
 from meshd.letters.outbox import LETTER_PORT, REVIEW_NS
+from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import PredictedHop, Prediction, Router
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.letter import Letter, Receipt
@@ -51,10 +52,10 @@ class LetterNode:
         self.me = me
         self.rows: dict[str, bytes] = {}
         self.reported: list[Effect] = []
-        self.machine = Letters(me, Router(me))
+        self.machine = Letters(me, PlanRouter(me))
 
     def restart(self, now: Instant) -> None:
-        self.machine = Letters(self.me, Router(self.me))
+        self.machine = Letters(self.me, PlanRouter(self.me))
         self.machine.handle(Started(tuple(sorted(self.rows.items()))), now)
 
     def do(self, effects: list[Effect]) -> list[PayloadOffered]:
@@ -119,7 +120,7 @@ def test_a_letter_is_stored_then_sent_and_settled_by_its_receipt() -> None:
     assert a.rows == {} and a.machine.next_deadline() is None
 
 
-class ContactRouter(Router):
+class ContactRouter(PlanRouter):
     """A fake router with one route to each node, which may have to wait for a contact."""
 
     wait_ns = 0

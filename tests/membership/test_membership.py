@@ -20,7 +20,7 @@ from meshd.core import (
     VerdictChanged,
 )
 from meshd.membership.membership import MISSED_NS, REFUTED_NS, RETURN_NS, SPARED_NS, Membership
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from protocols.bounds import SUSPICIONS_MAX
 from protocols.record import LinkState, Presence, StandingLink, Suspicion, SuspicionReport
 from protocols.tag import tag_of
@@ -42,7 +42,7 @@ class MembershipHarness:
 
     def __init__(self, me: NodeId = A, edges: list[tuple[int, int]] = SQUARE) -> None:
         self.me = me
-        self.router = Router(me)
+        self.router = PlanRouter(me)
         self.membership = Membership(me, self.router)
         kinds = ("satellite",) * 4
         contacts = [(a, b, T0, T0 + 600 * SECOND) for a, b in edges]

@@ -10,7 +10,7 @@ from meshd.contacts import plan_from_contacts
 from meshd.core import PlanLoaded, StatementAccepted
 from meshd.placement.candidates import Candidate
 from meshd.placement.node_loads import FARTHER_MAX, NEAREST_MAX, LoadTable
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from protocols.job import Bid
 from protocols.record import Beacon, Power, Presence
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId
@@ -90,7 +90,7 @@ def test_farther_nodes_are_considered_where_all_nearer_ones_are_busy(
     plan = plan_from_contacts(
         ("satellite",) * len(names), star, lambda a, b, at: max(a, b) * MILLISECOND
     )
-    router = Router(names[0])
+    router = PlanRouter(names[0])
     router.handle(PlanLoaded(plan), T0)
     loads = LoadTable(names[0], router, (KIND,))
     for site, node in enumerate(names):

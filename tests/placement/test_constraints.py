@@ -15,6 +15,7 @@ from meshd.placement.candidates import Candidate, table_of
 from meshd.placement.constraints import PlacementConstraints
 from meshd.placement.earliest_finish import from_beacons
 from meshd.placement.request import PlacementRequest
+from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from meshd.sky import parse_time, sky_from_preset
 from meshd.sky.stations import GroundStation
@@ -45,7 +46,7 @@ def plan() -> ContactPlan:
 
 def router_of(plan: ContactPlan) -> Router:
     """Return a router with a node at every site. Odd sites have operator TWO and a GPU."""
-    router = Router(NodeId("n0"))
+    router = PlanRouter(NodeId("n0"))
     router.handle(PlanLoaded(plan), NOON)
     for site, name in enumerate(plan.names):
         node = NodeId(f"n{site}")

@@ -10,7 +10,7 @@ from meshd.placement import transfer_cost as limits
 from meshd.placement.candidates import Candidate, table_of
 from meshd.placement.earliest_finish import from_beacons
 from meshd.placement.transfer_cost import TransferCosts
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from protocols.forward import TransferHint
 from protocols.record import Presence
 from protocols.types import MILLISECOND, MINUTE, SECOND, Cid, NodeId
@@ -45,7 +45,7 @@ def transfer_costs() -> TransferCosts:
     pairs = ((0, 1), (1, 2), (0, 3))
     contacts = [(a, b, T0, T0 + 10 * MINUTE) for a, b in pairs]
     plan = plan_from_contacts(["satellite"] * 4, contacts, MILLISECOND)
-    router = Router(ME)
+    router = PlanRouter(ME)
     router.handle(PlanLoaded(plan), T0)
     for node, site in zip((ME, LEFT, BEYOND, RIGHT), plan.names, strict=True):
         router.handle(StatementAccepted(node, Presence(node, site, ()), T0), T0)

@@ -9,7 +9,7 @@ from meshd.contacts import plan_from_contacts
 from meshd.core import PlanLoaded, RosterLoaded, StatementAccepted
 from meshd.core.roster import Member, Roster
 from meshd.routing.node_index import NodeIndex, index_nodes, index_roster
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from protocols.record import Presence
 from protocols.types import SECOND, NodeId
 
@@ -54,7 +54,7 @@ def test_an_index_over_a_roster_equals_an_index_of_all_members(
 
 def test_two_nodes_with_one_roster_share_its_index() -> None:
     shared = roster(members({name: (f"n{i}", 0) for i, name in enumerate("ABCDEF")}))
-    routers = [Router(NodeId(name)) for name in "AB"]
+    routers = [PlanRouter(NodeId(name)) for name in "AB"]
     for router in routers:
         router.handle(StatementAccepted(NodeId("A"), Presence("A", "n0", ()), 5), 5)
         router.handle(PlanLoaded(PLAN), 5)
@@ -65,7 +65,7 @@ def test_two_nodes_with_one_roster_share_its_index() -> None:
 
 
 def test_a_newer_statement_moves_a_node_of_the_roster() -> None:
-    router = Router(NodeId("A"))
+    router = PlanRouter(NodeId("A"))
     router.handle(PlanLoaded(PLAN), 0)
     router.handle(RosterLoaded(roster(members({"A": ("n0", 0), "B": ("n1", 0)}))), 0)
     router.handle(StatementAccepted(NodeId("B"), Presence("B", "n4", ()), 9), 9)
@@ -84,7 +84,7 @@ def test_the_index_after_every_statement_equals_one_built_anew(
     listed: dict[str, tuple[str, int]],
     after: list[tuple[str, str, int]],
 ) -> None:
-    router = Router(NodeId("Z"))
+    router = PlanRouter(NodeId("Z"))
     router.handle(PlanLoaded(PLAN), 0)
 
     def receive(statements: list[tuple[str, str, int]]) -> None:

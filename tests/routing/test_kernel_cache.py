@@ -134,6 +134,7 @@ def test_limits_in_whole_numbers_need_no_other_machine_code() -> None:
 
 FIRST_ROUTES = """
 import sys
+from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from meshd.routing.warm_up import load_compiled
 from meshd.sky import WALKER_EPOCH, find_city, sky_from_preset
@@ -149,7 +150,7 @@ def read():
 load_compiled()
 sky = sky_from_preset("iridium", [find_city("London"), find_city("Sydney")])
 plan = build_plan(sky, policy_for(sky), WALKER_EPOCH, WALKER_EPOCH + MINUTE)
-before, router = read(), Router(NodeId("a"))
+before, router = read(), PlanRouter(NodeId("a"))
 for event in (
     PlanLoaded(plan),
     *(StatementAccepted(NodeId(n), Presence(n, n, ()), WALKER_EPOCH) for n in plan.names),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from meshd.contacts import plan_from_contacts
 from meshd.core import LinkReady, PlanLoaded, StatementAccepted
+from meshd.routing.plan_router import PlanRouter
 from meshd.routing.router import Router
 from protocols.record import Presence
 from protocols.types import MILLISECOND, MINUTE, SECOND, Instant, LinkId, NodeId
@@ -23,7 +24,7 @@ def light(a: int, b: int, at: Instant) -> int:
 
 def make_router() -> Router:
     """Return the router of A in the chain A - B - C."""
-    router = Router(A)
+    router = PlanRouter(A)
     contacts = [(0, 1, T0, T0 + MINUTE), (1, 2, T0, T0 + MINUTE)]
     router.handle(PlanLoaded(plan_from_contacts(("satellite",) * 3, contacts, light)), T0)
     for site, node in enumerate((A, B, C)):

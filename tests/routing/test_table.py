@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from meshd.contacts import ContactPlan, FixedLightTimes, build_plan, plan_from_contacts, policy_for
 from meshd.core import LinkLost, LinkReady, PlanLoaded, StatementAccepted
 from meshd.routing import Overlay, earliest_arrival
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from meshd.routing.table import ForwardingEntry, TableRequest
 from meshd.sky import WALKER_EPOCH, find_city, sky_from_preset
 from protocols.record import Presence
@@ -162,7 +162,7 @@ def test_a_table_avoids_a_lost_link_at_once() -> None:
     now = SECOND
     light = FixedLightTimes(0, {(0, 1): 5, (1, 2): 5, (0, 3): 8, (2, 3): 8})
     contacts = [(a, b, 0, MINUTE) for a, b in ((0, 1), (1, 2), (0, 3), (2, 3))]
-    router = Router(nodes[0])
+    router = PlanRouter(nodes[0])
     router.handle(PlanLoaded(plan_from_contacts(("satellite",) * 4, contacts, light)), 0)
     for site, node in enumerate(nodes):
         router.handle(StatementAccepted(node, Presence(node, f"n{site}", ()), 0), 0)

@@ -34,7 +34,7 @@ from meshd.gossip.gossip import Gossip
 from meshd.gossip.saved_statements import SAVED_ROW
 from meshd.jobs.shard_runner import ShardRunner, WorkPolicy
 from meshd.routing.local_health import LocalHealth
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from meshd.sky.element_schedule import TICK_NS, orbit_of
 from meshd.sky.elements import Elements
 from meshd.trust.certificates import CERTIFICATE_ERRORS, invalid_reason, seal, verify_certificate
@@ -346,7 +346,7 @@ class NeighboursHarness:
 
     def __init__(self, trust: Trust) -> None:
         self.trust = trust
-        self.machine = Neighbours(ME, "me", Router(ME), trust)
+        self.machine = Neighbours(ME, "me", PlanRouter(ME), trust)
         self.machine.handle(Started(), T0)
         self.machine.handle(LinkUp(LINK, A, False), T0)
 
@@ -382,7 +382,7 @@ def test_a_neighbour_without_a_certificate_loses_its_link() -> None:
 
 def test_a_hello_has_the_nodes_own_certificate() -> None:
     mine = ACME.certify(ME)
-    (sent,) = Neighbours(ME, "", Router(ME), trusting(ME, ACME, mine=mine)).handle(
+    (sent,) = Neighbours(ME, "", PlanRouter(ME), trusting(ME, ACME, mine=mine)).handle(
         LinkUp(LINK, A, True), T0
     )
     assert isinstance(sent, SendFrame)

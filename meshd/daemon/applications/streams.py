@@ -314,16 +314,8 @@ class MeshStreams:
         """Return the current links of a node: its standing links and its active planned
         contacts.
         """
-        router = self._context.node.router
-        now = self._context.clock.now()
-        index = router.node_index
-        site = router.site(node)
-        standing = router.overlay.standing.get(index.vertex.get(node, -1), ())
-        peers: list[NodeId | None] = [index.node[vertex] for vertex, _ in standing]
-        if router.plan is not None and site is not None:
-            contacts = router.plan.contacts_of(site)
-            peers += [router.node_at(c.peer) for c in contacts if c.begin <= now < c.finish]
-        return tuple((peer, node) for peer in peers if peer is not None)
+        peers = self._context.node.router.peers_of(node, self._context.clock.now())
+        return tuple((peer, node) for peer in peers)
 
     def _links_to_avoid(self, destination: NodeId) -> Links:
         """Return the links of all avoided nodes, except those of the destination itself."""

@@ -1,0 +1,64 @@
+"""The scope of gossip: which statements have a hop limit, and how long they live."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from meshd.routing.router import Router
+from protocols.bounds import HOPS_EVERYWHERE
+from protocols.record import Beacon, Body, LinkState, Presence, SuspicionReport
+from protocols.types import MINUTE, Duration
+
+BEACON_HOPS = 8
+"""Hop limit of beacons (load reports), which matter only to nodes near enough to send work.
+
+Eight hops reach about 144 nodes in a grid.
+"""
+
+NEIGHBOURHOOD_TTL_NS = 10 * MINUTE
+"""Longest time to live of a statement that is gossiped only within a neighbourhood.
+
+Its author renews it after half of this time. Nodes that the renewal no longer reaches forget the
+author, so their state does not grow as satellites pass by.
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class GossipScope:
+    """The limits on how far and for how long a node's gossip spreads."""
+
+    kinds: tuple[type, ...] = (Beacon,)
+    """The kinds of statement that have a hop limit. All others reach the whole mesh."""
+    hops: int = BEACON_HOPS
+    ttl_max_ns: Duration | None = None
+    """Longest time to live of those kinds, or None if their publishers decide."""
+    is_transit: bool = True
+    """Whether this node passes on other nodes' statements of those kinds over planned links."""
+
+    @property
+    def is_local(self) -> bool:
+        """Whether nodes know only their neighbourhood, and forget the nodes that leave it."""
+        return Presence in self.kinds
+
+    def hop_limit(self, body: Body) -> int:
+        """Return the hop limit with which this node publishes a statement."""
+        return self.hops if isinstance(body, self.kinds) else HOPS_EVERYWHERE
+
+    def ttl_ns(self, body: Body, wanted_ns: Duration) -> Duration:
+        """Return the time to live with which this node publishes a statement."""
+        if self.ttl_max_ns is None or not isinstance(body, self.kinds):
+            return wanted_ns
+        return min(wanted_ns, self.ttl_max_ns)
+
+
+WHOLE_MESH = GossipScope()
+"""The scope in which every node knows every other node, and only beacons have a hop limit."""
+
+
+def scope_of(router: Router) -> GossipScope:
+    """Return the scope of gossip that gives a router what it needs to know."""
+    if router.gossip_hops is None:
+        return WHOLE_MESH
+    kinds = (Beacon, Presence, LinkState, SuspicionReport)
+    ttl_ns = NEIGHBOURHOOD_TTL_NS * router.pace
+    return GossipScope(kinds, router.gossip_hops, ttl_ns, router.is_transit)

@@ -1,0 +1,645 @@
+"""The router of a node in a lattice, which has no contact plan and no list of all nodes.
+
+The source of a packet writes the whole path into it, and relays follow that path without searching.
+A relay that lacks the next link adds its missing links to the packet and finds a new path from
+there (local repair). Paths within the neighbourhood come from `neighbourhood.py`. All others come
+from `path_cache.py`, or from a search that the driver runs for the node (`FindPath`).
+
+Paths consist of addresses. The address of a node is its site address, such as "@1234", or its id if
+it has no site. `docs/design/million.md` explains the design.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from functools import lru_cache, partial
+from itertools import accumulate
+from typing import NamedTuple
+
+import msgspec
+
+from meshd.contacts.plan import Contact
+from meshd.core import (
+    Effect,
+    Event,
+    FindPath,
+    LinkLost,
+    LinkReady,
+    LivenessHinted,
+    NodeLocated,
+    PathFound,
+    PresenceCarried,
+    Started,
+    TimerFired,
+)
+from meshd.core.roster import Member, Roster
+from meshd.lattice import Lattice
+from meshd.lattice.lattice import light_times_ns
+from meshd.routing.earliest_arrival import transmission_ns
+from meshd.routing.neighbourhood import (
+    KnownDelays,
+    Links,
+    Tree,
+    estimated_delays_ns,
+    path_in,
+    planned_links,
+    shortest_paths,
+)
+from meshd.routing.node_sites import NodeSites
+from meshd.routing.own_contacts import OwnContacts
+from meshd.routing.path_cache import KnownPath, PathCache, without_loops
+from meshd.routing.peer_lookups import PeerLookups
+from meshd.routing.route_cache import NOWHERE, TREE_TICK_NS, TREES_MAX, DeadLinks, Delays
+from meshd.routing.router import (
+    NextHop,
+    PlannedPeers,
+    PredictedHop,
+    Prediction,
+    QueuedBytes,
+    Router,
+    Routing,
+)
+from protocols.bounds import ROUTED_HOP_LIMIT_MAX
+from protocols.errors import InputError, NotFound, ProtocolError
+from protocols.forward import (
+    Authenticator,
+    Packet,
+    RoutedPacket,
+    addressed_site,
+    covered,
+    site_address,
+    with_dead_links,
+)
+from protocols.priority import Priority
+from protocols.record import Record, Signer, Verifier
+from protocols.tag import tag_of
+from protocols.types import MINUTE, Duration, Instant, NodeId
+
+NEIGHBOURHOOD_HOPS = 4
+"""Number of hops over which a node in a lattice gossips, which reach about 95 nodes."""
+
+RETURN_PATH_NS = MINUTE
+"""Longest time for which the reversed path of a received packet is used to reach its source."""
+
+CARRIED_PRESENCE_BYTES_MAX = 4_096
+"""Maximum size of a presence that packets carry. A presence with a certificate has about 700."""
+
+STATION_LINKS = 4
+"""Number of links below which a ground station looks up further satellites in its sky."""
+
+SITE_NAMES_MAX = 65_536
+"""Size of the cache of site numbers by name, which all nodes in a process share."""
+
+
+class SourceKeys(NamedTuple):
+    """What a node needs to prove who it is to a node that has never heard of it."""
+
+    signer: Signer
+    verifier: Verifier
+    presence: Callable[[], tuple[Record, ...]]
+    """A function that returns the node's own signed presence as a 1-tuple, or () if it has none."""
+
+
+class _Snapshot(NamedTuple):
+    """The neighbourhood during one tick, and what has been computed from it so far."""
+
+    tick: Instant
+    links: Links
+    stations: frozenset[NodeId]
+    trees: dict[tuple[NodeId, DeadLinks], Tree]
+    delays: dict[NodeId, Delays]
+
+
+class LatticeRouter(Router):
+    """A router that uses source routing with local repair over the links of a `Lattice`.
+
+    Its queries never search the lattice. For a far node to which it knows no path, they return an
+    estimate from the distance.
+
+    Args:
+        site: The name of this node's satellite or station, or "" if it has none.
+    """
+
+    gossip_hops = NEIGHBOURHOOD_HOPS
+
+    def __init__(
+        self, me: NodeId, site: str, lattice: Lattice, keys: SourceKeys, pace: int = 1
+    ) -> None:
+        super().__init__(me, pace)
+        self.lattice = lattice
+        self.plan_ids = _plan_ids(lattice)
+        self._keys = keys
+        self._site = _site_named(lattice, site)
+        self._address = me if self._site is None else site_address(self._site)
+        self._contacts = None if self._site is None else OwnContacts(lattice, self._site)
+        self._claimed: dict[int, str] = {}
+        """The name of each site that some member claims."""
+        self._ready: dict[NodeId, Duration] = {}
+        """The neighbours that have a ready link, each with the link's measured delay."""
+        self._light_times: dict[NodeId, tuple[Instant, Duration]] = {}
+        """The light time to each of those neighbours, with the tick for which it was computed."""
+        self.node_sites = NodeSites(lattice.n_sites)
+        self.paths = PathCache(pace)
+        self._snapshot: _Snapshot | None = None
+        self._alive: bytes | None = None
+        self._lookups = PeerLookups(me, pace)
+        self._unknown_peers: frozenset[int] = frozenset()
+        self._peers_change_at: Instant | None = None
+
+    # --- events ---------------------------------------------------------------------------------
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        effects: list[Effect] = []
+        match event:
+            case Started(rows=rows):
+                self.node_sites.restore(rows)
+            case PathFound():
+                self.paths.end_search(event, now)
+            case LivenessHinted(alive=alive):
+                self._alive = alive
+            case NodeLocated(node=node, site=site):
+                self.node_sites.learn(tag_of(node), site, is_first_hand=True)
+                effects = self.node_sites.store([tag_of(node)])
+            case LinkReady() | LinkLost():
+                self._on_link(event, now)
+            case TimerFired():
+                effects = self._look_up_peers(now)
+        return [*super().handle(event, now), *effects]
+
+    def next_deadline(self) -> Instant | None:
+        times = (super().next_deadline(), self._lookups.due_at, self._peers_change_at)
+        return min((at for at in times if at is not None), default=None)
+
+    def _on_link(self, event: LinkReady | LinkLost, now: Instant) -> None:
+        before = len(self._ready)
+        if isinstance(event, LinkReady):
+            self._ready[event.node] = event.delay_ns
+            self.paths.forget_failures()
+        else:
+            self._ready.pop(event.node, None)
+            self._light_times.pop(event.node, None)
+        self._snapshot = None
+        if self._ready and (not before or len(self._ready) < before):
+            self._lookups.hurry(now)
+
+    def _look_up_peers(self, now: Instant) -> list[Effect]:
+        """Look up the satellites that this node should have a link to but does not know.
+
+        A station needs only a few of the hundreds in its sky, and tries one at a time.
+        """
+        peers, until = self.planned_peers(now)
+        satellites = (site for site in peers if not self.lattice.is_station(site))
+        unknown = [site for site in satellites if self.node_at(site) is None]
+        due_at = self._lookups.due_at
+        is_due = due_at is not None and due_at <= now
+        if self.is_transit:
+            if not (is_due or self._unknown_peers.issuperset(unknown)):
+                self._lookups.hurry(now)
+            self._unknown_peers = frozenset(unknown)
+            self._peers_change_at = until
+        elif unknown and len(self._ready) < STATION_LINKS:
+            unknown = [unknown[now // TREE_TICK_NS % len(unknown)]]
+        else:
+            unknown = []
+        return self._lookups.send(unknown if self._ready else (), now) if is_due else []
+
+    def _load_roster(self, roster: Roster) -> None:
+        super()._load_roster(roster)
+        for member in roster.members.values():
+            self._note_site(member)
+
+    def _update_member(self, member: Member) -> bool:
+        self._note_site(member)
+        return super()._update_member(member)
+
+    def _note_site(self, member: Member) -> None:
+        site = _site_named(self.lattice, member.presence.site)
+        if site is not None:
+            self._claimed[site] = member.presence.site
+            self.node_sites.learn(tag_of(member.node), site, is_first_hand=True)
+
+    def _remove_member(self, node: NodeId) -> None:
+        site = self.site(node)
+        super()._remove_member(node)
+        self._tags.remove(node)
+        if site is not None and self.node_at(site) is None:
+            self._claimed.pop(site, None)
+
+    def _routes_changed(self) -> list[Effect]:
+        self._snapshot = None
+        return super()._routes_changed()
+
+    # --- nodes and sites ------------------------------------------------------------------------
+
+    def site(self, node: NodeId) -> int | None:
+        if node == self._me:
+            return self._site
+        if (member := self.members.get(node)) is not None:
+            name = member.presence.site
+            return _site_named(self.lattice, name) if self._sites.has(node, name) else None
+        site = addressed_site(node)
+        if site is None:
+            return self.node_sites.get(node)
+        return site if site < self.lattice.n_sites else None
+
+    def node_at(self, site: int) -> NodeId | None:
+        name = self._claimed.get(site)
+        return None if name is None else self._sites.at(name)
+
+    def is_mine(self, destination: NodeId) -> bool:
+        return destination in (self._me, self._address)
+
+    @property
+    def is_transit(self) -> bool:
+        """Whether this node is no ground station, which would join hundreds of neighbourhoods."""
+        return self._site is None or not self.lattice.is_station(self._site)
+
+    def name_of(self, node: NodeId) -> str:
+        site = None if node in self.members else self.site(node)
+        return super().name_of(node) if site is None else self.lattice.name_of(site)
+
+    def _address_of(self, node: NodeId) -> NodeId:
+        site = self.site(node)
+        return node if site is None else site_address(site)
+
+    def _node_of(self, address: NodeId) -> NodeId:
+        """Return the id of the known node that has an address, or else the address itself."""
+        if address == self._address:
+            return self._me
+        site = addressed_site(address)
+        return address if site is None else self.node_at(site) or address
+
+    def contact(self, node: NodeId, now: Instant) -> Contact | None:
+        peer = self.site(node)
+        return None if self._contacts is None or peer is None else self._contacts.contact(peer, now)
+
+    def planned_peers(self, now: Instant) -> PlannedPeers:
+        return PlannedPeers((), None) if self._contacts is None else self._contacts.peers(now)
+
+    def light_time_ns(self, source: NodeId, destination: NodeId, at: Instant) -> Duration | None:
+        a = self.site(source)
+        b = self.site(destination)
+        if a is None or b is None:
+            return None
+        if self._me not in (source, destination):
+            return self.lattice.light_time_ns(a, b, at)
+        tick = at - at % TREE_TICK_NS
+        peer = destination if source == self._me else source
+        known = self._light_times.get(peer)
+        if known is None or known[0] != tick:
+            known = tick, self.lattice.light_time_ns(a, b, tick)
+            if peer in self._ready:
+                self._light_times[peer] = known
+        return known[1]
+
+    def peers_of(self, node: NodeId, now: Instant) -> list[NodeId]:
+        return sorted(self._snapshot_at(now).links.get(node, ()))
+
+    def check_neighbour(self, plan_ids: tuple[str, str]) -> None:
+        if plan_ids != self.plan_ids:
+            raise ProtocolError(
+                "lattice-mismatch",
+                "a daemon in a lattice links only to daemons that number its sites alike: start "
+                "both with the same --constellation, --stations and --link",
+            )
+
+    # --- packets --------------------------------------------------------------------------------
+
+    def seal(self, packet: Packet, authenticator: Authenticator) -> Packet:
+        """Turn a packet into a `RoutedPacket` that has no path yet, and authenticate it.
+
+        A packet to a site address is signed, because no key is shared with an unknown node.
+        """
+        is_data = packet.priority is Priority.BULK
+        ends = self._me, packet.destination
+        records = self._keys.presence()
+        presence = (each for each in records if len(each.statement) <= CARRIED_PRESENCE_BYTES_MAX)
+        routed = RoutedPacket(
+            **msgspec.structs.asdict(packet) | {"hop_limit": ROUTED_HOP_LIMIT_MAX},
+            route=(self._address,),
+            target=self._address_of(packet.destination),
+            presence=next(presence, None),
+            glue=() if is_data else self.node_sites.glue_for(packet.payload, ends),
+        )
+        if addressed_site(packet.destination) is None:
+            return super().seal(routed, authenticator)
+        return msgspec.structs.replace(routed, signature=self._keys.signer(covered(routed)))
+
+    def is_genuine(self, packet: Packet, authenticator: Authenticator) -> bool:
+        if isinstance(packet, RoutedPacket) and addressed_site(packet.destination) is not None:
+            return self._keys.verifier(packet.source, covered(packet), packet.signature)
+        return super().is_genuine(packet, authenticator)
+
+    def route(self, packet: Packet, now: Instant, queued: QueuedBytes) -> Routing:
+        """Follow the path in a packet, or give the packet a new path if its next link is down."""
+        here = len(packet.hops) - 1
+        if not isinstance(packet, RoutedPacket) or len(packet.route) <= here:
+            raise InputError("no-route", "a packet without a path cannot cross a lattice")
+        if packet.target == self._address:
+            raise InputError("unknown-node", f"{packet.destination} is not at this site any more")
+        dead = tuple((self._address_of(a), self._address_of(b)) for a, b in packet.dead)
+        for address in packet.route[here + 1 : here + 2]:
+            if self._node_of(address) in self._ready and (self._address, address) not in dead:
+                if dead != packet.dead:
+                    packet = msgspec.structs.replace(packet, dead=dead)
+                return Routing(packet, self._hop_to(address, len(packet.payload), now))
+        routing = self._repair(msgspec.structs.replace(packet, dead=dead), now)
+        if here == 0 and packet.durable:  # its sender needs the site again after a restart
+            writes = self.node_sites.store([tag_of(packet.destination)])
+            return routing._replace(effects=[*routing.effects, *writes])
+        return routing
+
+    def _repair(self, packet: RoutedPacket, now: Instant) -> Routing:
+        """Replace the rest of a packet's path, or request the search that this needs."""
+        path = self._near_path(self._me, packet.target, now, packet.dead)
+        addresses: Sequence[NodeId] | None = [self._address_of(node) for node in path]
+        if not addresses:
+            addresses = self.paths.get((packet.target, packet.dead), now)
+        if addresses is None or (addresses and self._node_of(addresses[1]) not in self._ready):
+            if (searches := self._search(packet, now)) is not None:
+                return Routing(packet, None, searches, is_searching=True)
+            addresses = ()
+        if not addresses:
+            if addressed_site(packet.destination) is not None:  # probably nobody is there
+                raise InputError("no-route", f"no path leads to {self.name_of(packet.target)}")
+            return Routing(packet, None)
+        here = len(packet.hops) - 1
+        route = (*packet.route[:here], *addresses)[: ROUTED_HOP_LIMIT_MAX + 1]
+        repaired = with_dead_links(
+            msgspec.structs.replace(packet, route=route), self._missing_links(packet, now)
+        )
+        return Routing(repaired, self._hop_to(addresses[1], len(packet.payload), now))
+
+    def _missing_links(self, packet: RoutedPacket, now: Instant) -> DeadLinks:
+        """Return the links of this satellite that are down, and that a packet does not list yet.
+
+        They include the link that the packet should have taken, which a clock that is wrong may not
+        show as planned. A station lists none, because no path leads back through it.
+        """
+        if not self.is_transit:
+            return ()
+        sites = self.planned_peers(now).sites
+        peers = (site_address(site) for site in sites if not self.lattice.is_station(site))
+        target = [packet.target] if addressed_site(packet.target) in sites else []
+        here = len(packet.hops) - 1
+        addresses = dict.fromkeys((*peers, *target, *packet.route[here + 1 : here + 2]))
+        links = ((self._address, a) for a in addresses if self._node_of(a) not in self._ready)
+        return tuple(link for link in links if link not in packet.dead)
+
+    def _search(self, packet: RoutedPacket, now: Instant) -> list[Effect] | None:
+        """Request a packet's path unless that is done already. Return None if none can exist."""
+        target = self.site(packet.target)
+        exits = self._sites_of(self._ready)
+        if self._site is None or target is None or not exits:
+            return None
+        number = self.paths.begin_search((packet.target, packet.dead))
+        if number is None:
+            return []
+        pairs = map(self._sites_of, (*packet.dead, *self._down_links()))
+        links = sorted({(min(pair), max(pair)) for pair in pairs if len(pair) == 2})
+        gone = self._sites_of(self._gone())
+        return [FindPath(number, self._site, target, now, tuple(links), gone, exits, self._alive)]
+
+    def _sites_of(self, nodes: Iterable[NodeId]) -> tuple[int, ...]:
+        return tuple(sorted(site for site in map(self.site, nodes) if site is not None))
+
+    def _hop_to(self, address: NodeId, size_bytes: int, now: Instant) -> NextHop:
+        """Return the hop to a neighbour that has a ready link. It arrives at that neighbour."""
+        node = self._node_of(address)
+        contact = None if node in self._standing else self.contact(node, now)
+        hop_ns = self._ready[node]
+        if contact is not None:
+            hop_ns = self.light_time_ns(self._me, node, now) or 0
+            hop_ns += transmission_ns(size_bytes, contact.rate_bps)
+        return NextHop(node, now, now + hop_ns, hop_ns)
+
+    def learn_from(self, packet: Packet, now: Instant) -> tuple[list[Effect], list[Effect]]:
+        """Learn the path back to a packet's source, and what its header says about other nodes.
+
+        A relay cannot check a header, so it learns only what it needs to report the packet's loss.
+        """
+        if not isinstance(packet, RoutedPacket) or packet.source == self._me or not packet.route:
+            return [], []
+        is_checked = self.is_mine(packet.destination) and self._me == packet.hops[-1].node
+        source = tag_of(packet.source)
+        if (site := addressed_site(packet.route[0])) is not None:
+            self.node_sites.learn(source, site, is_first_hand=is_checked)
+        self._learn_path(packet, now)
+        if not is_checked:
+            return [], []
+        for glue in packet.glue:
+            self.node_sites.learn(glue.node, glue.site, is_first_hand=False)
+        writes = self.node_sites.store([source, *(glue.node for glue in packet.glue)])
+        if packet.presence is None:
+            return [], writes
+        return [PresenceCarried(packet.source, packet.presence)], writes
+
+    def _learn_path(self, packet: RoutedPacket, now: Instant) -> None:
+        visited = (*packet.route[: len(packet.hops) - 1], self._address)
+        back = without_loops(visited)[::-1]
+        key = (packet.route[0], ())
+        if len(back) < 2 or self.paths.get(key, now) == back:
+            return
+        until = now + RETURN_PATH_NS * self.pace
+        sites = [site for site in map(self.site, back) if site is not None]
+        ends_at = self.lattice.path_until(sites, now, now + RETURN_PATH_NS)
+        if now < ends_at < now + RETURN_PATH_NS:  # a path over a standing link seems ended already
+            until = ends_at
+        self.paths.put(key, KnownPath(back, until))
+        for hop, address in zip(packet.hops, visited, strict=False):
+            if (site := addressed_site(address)) is not None:
+                self.node_sites.learn(tag_of(hop.node), site, is_first_hand=False)
+
+    def best_relay(
+        self, nodes: Iterable[NodeId], destination: NodeId, at: Instant
+    ) -> NodeId | None:
+        """Return None, because a packet in a lattice never waits for a neighbour's contact."""
+        return None
+
+    # --- the neighbourhood ----------------------------------------------------------------------
+
+    def _gone(self) -> list[NodeId]:
+        return [node for node, verdict in self._verdicts.items() if verdict == "gone"]
+
+    def _down_links(self) -> list[tuple[NodeId, NodeId]]:
+        """Return the planned links that are reported down, each as (reporting node, its peer)."""
+        states = {**self._link_states, self._me: self._link_state()}
+        return [(node, peer) for node, state in states.items() for peer in self.tagged(state.down)]
+
+    def _snapshot_at(self, at: Instant) -> _Snapshot:
+        """Return the usable links between known nodes at the start of the tick that holds `at`."""
+        tick = at - at % TREE_TICK_NS
+        if self._snapshot is not None and self._snapshot.tick == tick:
+            return self._snapshot
+        nodes = {site: node for site in self._claimed if (node := self.node_at(site)) is not None}
+        links = planned_links(self.lattice, nodes, tick)
+        for a, b in self._down_links():
+            links.get(a, {}).pop(b, None)
+            links.get(b, {}).pop(a, None)
+        for node, state in self._link_states.items():
+            links[node] = dict(self._tags.ends(state.standing)) | links.get(node, {})
+        own = {peer: ns for peer, ns in links.get(self._me, {}).items() if peer in self._ready}
+        links[self._me] = self._standing | own
+        gone = frozenset(self._gone())
+        if gone:
+            links = {
+                node: {peer: ns for peer, ns in peers.items() if peer not in gone}
+                for node, peers in links.items()
+            }
+        stations = frozenset(n for site, n in nodes.items() if self.lattice.is_station(site))
+        self._snapshot = _Snapshot(tick, links, stations, {}, {})
+        return self._snapshot
+
+    def _tree(self, root: NodeId, at: Instant, dead: DeadLinks = ()) -> Tree:
+        snapshot = self._snapshot_at(at)
+        tree = snapshot.trees.get((root, dead))
+        if tree is None:
+            avoided = {(self._node_of(a), self._node_of(b)) for a, b in dead}
+            tree = shortest_paths(snapshot.links, root, snapshot.stations, avoided)
+            if len(snapshot.trees) < TREES_MAX:
+                snapshot.trees[root, dead] = tree
+        return tree
+
+    def _near_path(
+        self, source: NodeId, target: NodeId, at: Instant, dead: DeadLinks
+    ) -> list[NodeId]:
+        """Return the best path that crosses only known nodes, or [] if there is none."""
+        node = self._node_of(target)
+        if node not in self.members and node not in self._ready and node != self._me:
+            return []
+        return path_in(self._tree(source, at, dead), node)
+
+    # --- routes ---------------------------------------------------------------------------------
+
+    def next_hop(
+        self, destination: NodeId, now: Instant, dead: DeadLinks = (), size_bytes: int = 0
+    ) -> NextHop | None:
+        """Return the first hop of the predicted path. That of an estimate is the destination."""
+        path = self._near_path(self._me, destination, now, dead)
+        if len(path) > 1:
+            tree = self._tree(self._me, now, dead)
+            return NextHop(path[1], now, now + tree[path[-1]].delay_ns, tree[path[1]].delay_ns)
+        delay_ns = self._estimate_ns(self._me, now, destination)
+        if delay_ns is None and self._known_path(self._me, destination, now):
+            delay_ns = 0  # a far node without a site, which has just sent a packet
+        return None if delay_ns is None else NextHop(destination, now, now + delay_ns, delay_ns)
+
+    def predict(
+        self,
+        source: NodeId,
+        destination: NodeId,
+        at: Instant,
+        size_bytes: int = 0,
+        dead: DeadLinks = (),
+    ) -> Prediction | None:
+        """Predict a path from the neighbourhood or the cache, or else estimate its delay.
+
+        Transmission times are left out. Only a path in the neighbourhood can avoid `dead` links.
+        """
+        if near := self._near_path(source, destination, at, dead):
+            tree = self._tree(source, at, dead)
+            return _prediction(near, [tree[node].delay_ns for node in near], at)
+        if dead:
+            return None
+        if known := self._known_path(source, destination, at):
+            nodes = [source, *map(self._node_of, known[1:-1]), destination]
+            return _prediction(nodes, self._delays_along(known, at), at)
+        delay_ns = self._estimate_ns(source, at, destination)
+        if delay_ns is None:
+            return None
+        hop = PredictedHop(destination, at, at + delay_ns)
+        return Prediction(at, source, (hop,), is_estimate=True)
+
+    def _known_path(self, source: NodeId, destination: NodeId, at: Instant) -> Sequence[NodeId]:
+        """Return the addresses on the cached path between this node and another, or ()."""
+        other = destination if source == self._me else source
+        if self._me not in (source, destination) or self._verdicts.get(other) == "gone":
+            return ()
+        path = self.paths.get((self._address_of(other), ()), at) or ()
+        return path if source == self._me else path[::-1]
+
+    def _delays_along(self, path: Sequence[NodeId], at: Instant) -> list[Duration]:
+        """Return the light time from the start of a path to each of its addresses."""
+        sites = [self.site(address) for address in path]
+        placed = [site for site in sites if site is not None]
+        hops_ns = iter([0, *light_times_ns(self.lattice.hop_lengths_km(placed, at)).tolist()])
+        return list(accumulate(0 if site is None else next(hops_ns) for site in sites))
+
+    def _estimate_ns(self, source: NodeId, at: Instant, destination: NodeId) -> Duration | None:
+        a = self.site(source)
+        b = self.site(destination)
+        if a is None or b is None or "gone" in map(self._verdicts.get, (source, destination)):
+            return None
+        return int(estimated_delays_ns(self.lattice, a, [b], at - at % TREE_TICK_NS)[0])
+
+    def is_reachable(self, node: NodeId, now: Instant, wait_ns: Duration) -> bool:
+        """Return False only if every known peer of a node has reported its link to it down.
+
+        Near the edge of the neighbourhood the answer is always True, because most of the node's
+        peers are unknown there.
+        """
+        tree = self._tree(self._me, now)
+        links = self._snapshot_at(now).links
+        if node in tree or any(node in links[peer] for peer in links.keys() - self.suspects):
+            return True
+        if self._is_near_accused(node, tree):
+            return False
+        return self.site(node) is not None
+
+    def _is_near_accused(self, node: NodeId, tree: Tree) -> bool:
+        """Return whether a link to a node is reported down so near that all its peers are known."""
+        reporters = (a for a, b in self._down_links() if b == node and a in tree)
+        return any(tree[reporter].hops + 2 <= NEIGHBOURHOOD_HOPS for reporter in reporters)
+
+    def first_hop_to(self, node: NodeId, now: Instant) -> NodeId | None:
+        path = self._near_path(self._me, node, now, ()) or self._known_path(self._me, node, now)
+        return self._node_of(path[1]) if len(path) > 1 else None
+
+    def delays_from(self, node: NodeId, now: Instant) -> Delays:
+        if self._verdicts.get(node) == "gone":
+            return NOWHERE
+        snapshot = self._snapshot_at(now)
+        delays = snapshot.delays.get(node)
+        if delays is None:
+            delays = self._delays(node, snapshot.tick)
+            if len(snapshot.delays) < TREES_MAX:
+                snapshot.delays[node] = delays
+        return delays
+
+    def peek_delays_from(self, node: NodeId, at: Instant) -> Delays:
+        snapshot = self._snapshot
+        delays = self._delays(node, at) if self._verdicts.get(node) != "gone" else NOWHERE
+        self._snapshot = snapshot
+        return delays
+
+    def _delays(self, root: NodeId, at: Instant) -> Delays:
+        """Return the delays to all members: exact in the neighbourhood, and estimated beyond."""
+        tick = at - at % TREE_TICK_NS
+        delays = {node: reached.delay_ns for node, reached in self._tree(root, tick).items()}
+        others = self.members.keys() - delays.keys() - set(self._gone())
+        far = {node: site for node in sorted(others) if (site := self.site(node)) is not None}
+        if far and (here := self.site(root)) is not None:
+            estimates = estimated_delays_ns(self.lattice, here, list(far.values()), tick)
+            delays.update(zip(far, estimates.tolist(), strict=True))
+        return KnownDelays(delays, partial(self._estimate_ns, root, tick))
+
+
+def _prediction(nodes: Sequence[NodeId], delays_ns: Sequence[Duration], at: Instant) -> Prediction:
+    """Build the prediction of a path from its nodes and the delay from the first to each."""
+    steps = zip(nodes[1:], delays_ns, delays_ns[1:], strict=False)
+    return Prediction(at, nodes[0], tuple(PredictedHop(n, at + a, at + b) for n, a, b in steps))
+
+
+@lru_cache(4)
+def _plan_ids(lattice: Lattice) -> tuple[str, str]:
+    return lattice.sky.digest, lattice.policy.code
+
+
+@lru_cache(SITE_NAMES_MAX)
+def _site_named(lattice: Lattice, name: str) -> int | None:
+    """Return the number of the site with exactly this name, or None if there is none."""
+    with suppress(NotFound):
+        if name and lattice.name_of(site := lattice.index_of(name)) == name:
+            return site
+    return None

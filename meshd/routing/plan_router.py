@@ -1,0 +1,276 @@
+"""The router of a node that has a contact plan and knows every other node.
+
+It uses contact graph routing: every node searches the plan for the earliest arrival of each packet.
+Links that differ from the plan are applied to it as an `Overlay`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from itertools import takewhile
+
+from meshd.contacts.plan import Contact
+from meshd.core import (
+    Effect,
+)
+from meshd.kernels.graph import FAR
+from meshd.routing.earliest_arrival import (
+    ArrivalHop,
+    ArrivalTree,
+    earliest_arrival,
+    earliest_arrival_at,
+    transmission_ns,
+)
+from meshd.routing.node_index import pairs_of
+from meshd.routing.overlay import Overlay
+from meshd.routing.own_rule import RoutingView, rule_of, ruled_path
+from meshd.routing.route_cache import NOWHERE, DeadLinks, Delays
+from meshd.routing.router import (
+    NextHop,
+    PlannedPeers,
+    PredictedHop,
+    Prediction,
+    QueuedBytes,
+    Router,
+    Routing,
+)
+from protocols.errors import InputError
+from protocols.forward import Packet, RoutedPacket, path_of
+from protocols.types import Duration, Instant, NodeId
+
+
+class PlanRouter(Router):
+    """A router that finds earliest-arrival routes in the contact plan, hop by hop.
+
+    A user's routing rule replaces the search where one applies. Without a plan, routes use only
+    standing links.
+    """
+
+    def site(self, node: NodeId) -> int | None:
+        member = self.members.get(node) if self.plan else None
+        if self.plan is None or member is None:
+            return None
+        site = member.presence.site
+        return self.plan.site_of(site) if self._sites.has(node, site) else None
+
+    def node_at(self, site: int) -> NodeId | None:
+        return self._sites.at(self.plan.names[site]) if self.plan else None
+
+    def contact(self, node: NodeId, now: Instant) -> Contact | None:
+        a = self.site(self._me)
+        b = self.site(node)
+        if self.plan is None or a is None or b is None:
+            return None
+        return self.plan.open_contact(a, b, now)
+
+    def planned_peers(self, now: Instant) -> PlannedPeers:
+        plan = self.plan
+        site = self.site(self._me)
+        if plan is None or site is None:
+            return PlannedPeers([], None)
+        past = takewhile(lambda contact: contact.begin <= now, plan.contacts_of(site))
+        peers = [contact.peer for contact in past if now < contact.finish]
+        return PlannedPeers(peers, plan.next_change(site, now))
+
+    def light_time_ns(self, source: NodeId, destination: NodeId, at: Instant) -> Duration | None:
+        a = self.site(source)
+        b = self.site(destination)
+        if self.plan is None or a is None or b is None:
+            return None
+        return self.plan.light_time_ns(a, b, at)
+
+    def peers_of(self, node: NodeId, now: Instant) -> list[NodeId]:
+        index = self.node_index
+        site = self.site(node)
+        standing = self.overlay.standing.get(index.vertex.get(node, -1), ())
+        peers: list[NodeId | None] = [index.node[vertex] for vertex, _ in standing]
+        if self.plan is not None and site is not None:
+            contacts = self.plan.contacts_of(site)
+            peers += [self.node_at(c.peer) for c in contacts if c.begin <= now < c.finish]
+        return [peer for peer in peers if peer is not None]
+
+    def check_neighbour(self, plan_ids: tuple[str, str]) -> None:
+        """Accept every neighbour, because one with another plan can still have a standing link."""
+
+    def route(self, packet: Packet, now: Instant, queued: QueuedBytes) -> Routing:
+        if isinstance(packet, RoutedPacket):
+            raise InputError("no-route", "a packet from a lattice cannot cross this mesh")
+        if self.is_ruled(self._me, packet.destination):
+            return Routing(packet, self.ruled_hop(packet, now, queued()))
+        hop = self.next_hop(packet.destination, now, packet.dead, len(packet.payload))
+        return Routing(packet, hop)
+
+    def learn_from(self, packet: Packet, now: Instant) -> tuple[list[Effect], list[Effect]]:
+        """Learn nothing, because gossip tells this node about every other node."""
+        return [], []
+
+    def best_relay(
+        self, nodes: Iterable[NodeId], destination: NodeId, at: Instant
+    ) -> NodeId | None:
+        return self.table_request().best_relay(nodes, destination, at)
+
+    def next_hop(
+        self, destination: NodeId, now: Instant, dead: DeadLinks = (), size_bytes: int = 0
+    ) -> NextHop | None:
+        vertex = self.node_index.vertex.get(destination)
+        if vertex is None:
+            return None
+        # All packets of a tick reuse the search for the tick's first departure.
+        start = self._cache.departure_time(now, dead)
+        tree = self._cache.path_tree(
+            (vertex, size_bytes, dead), lambda: self._search(vertex, start, dead, size_bytes)
+        )
+        hop = tree.first_hop(vertex)
+        if hop is not None and hop.depart < now and not self._still_open(hop, now, size_bytes):
+            tree = self._search(vertex, now, dead, size_bytes)
+            hop = tree.first_hop(vertex)
+        arrive = tree.arrival(vertex)
+        if hop is None or arrive is None:
+            return None
+        late = max(0, now - hop.depart)
+        return NextHop(
+            self.node_index.node[hop.node],
+            hop.depart + late,
+            arrive + late,
+            hop.arrive - hop.depart,
+        )
+
+    def is_ruled(self, source: NodeId, destination: NodeId) -> bool:
+        """Return whether a user's routing rule, instead of the built-in one, applies to two nodes.
+
+        A user's rule knows only the sites of the plan, so both nodes must occupy one.
+        """
+        if self.plan is None or self.plan.routing is None:
+            return False
+        return None not in (self.site(source), self.site(destination))
+
+    def ruled_hop(
+        self, packet: Packet, now: Instant, queued: Mapping[NodeId, int]
+    ) -> NextHop | None:
+        """Return the next hop that the user's routing rule chooses, or None if the packet must
+        wait.
+
+        The result's `arrive` is the arrival at that neighbour, not at the destination.
+
+        Args:
+            queued: The number of bytes that this node holds for each neighbour.
+
+        Raises:
+            InputError: "bad-function" if the rule fails or returns an invalid value.
+        """
+        rule = rule_of(self.plan)
+        index = self.node_index
+        assert rule is not None and self.plan is not None
+        load = {index.vertex[node]: size for node, size in queued.items() if node in index.vertex}
+        view = RoutingView(self.plan, self._without(packet.dead), now, load)
+        ends = index.vertex[self._me], index.vertex[packet.destination]
+        decision = rule.decide(view, ends, path_of(packet), len(packet.payload))
+        if decision is None:
+            return None
+        hop, path = decision
+        return NextHop(index.node[hop.node], hop.depart, hop.arrive, hop.arrive - hop.depart, path)
+
+    def _still_open(self, hop: ArrivalHop, now: Instant, size_bytes: int) -> bool:
+        """Return whether a first hop that was cached earlier in the tick can still be taken."""
+        if hop.standing:
+            return True
+        here = self.node_index.vertex[self._me]
+        contact = self.plan.open_contact(here, hop.node, now) if self.plan else None
+        return (
+            contact is not None
+            and now + transmission_ns(size_bytes, contact.rate_bps) <= contact.finish
+        )
+
+    def _search(self, target: int, start: Instant, dead: DeadLinks, size_bytes: int) -> ArrivalTree:
+        here = self.node_index.vertex[self._me]
+        return earliest_arrival_at(self.plan, here, start, self._without(dead), target, size_bytes)
+
+    def _without(self, dead: DeadLinks) -> Overlay:
+        """Return this node's overlay with the given dead links added."""
+        overlay = self.overlay
+        if not dead:
+            return overlay
+        met = frozenset(pairs_of(self.node_index.vertex, list(dead)))
+        return Overlay(overlay.absent, overlay.dead | met, overlay.standing)
+
+    def predict(
+        self,
+        source: NodeId,
+        destination: NodeId,
+        at: Instant,
+        size_bytes: int = 0,
+        dead: DeadLinks = (),
+    ) -> Prediction | None:
+        index = self.node_index
+        a = index.vertex.get(source)
+        b = index.vertex.get(destination)
+        if a is None or b is None:
+            return None
+        if self.is_ruled(source, destination):
+            path = ruled_path(self.plan, (a, b), at, self._without(dead), size_bytes)
+        else:
+            tree = earliest_arrival_at(self.plan, a, at, self._without(dead), b, size_bytes)
+            path = None if tree.arrival(b) is None else tree.path(b)
+        if path is None:
+            return None
+        hops = tuple(PredictedHop(index.node[h.node], h.depart, h.arrive) for h in path)
+        return Prediction(at, source, hops)
+
+    def is_reachable(self, node: NodeId, now: Instant, wait_ns: Duration) -> bool:
+        path = None if self._is_cut_off(node) else self.predict(self._me, node, now)
+        if path is None:
+            return False
+        return path.arrive - now - sum(hop.arrive - hop.depart for hop in path.hops) <= wait_ns
+
+    def _is_cut_off(self, node: NodeId) -> bool:
+        """Return whether every planned link that could lead to a node is unusable.
+
+        This is a shortcut for `is_reachable`. A search for a dead node would visit the whole mesh,
+        and every node would run it.
+        """
+        plan = self.plan
+        overlay = self.overlay
+        vertex = self.node_index.vertex
+        site = vertex.get(node)
+        here = vertex[self._me]
+        if plan is None or overlay.standing or site is None or site == here or site >= plan.n_sites:
+            return False
+        peers = (contact.peer for contact in plan.contacts_of(site))
+        return all(
+            (min(site, peer), max(site, peer)) in overlay.dead
+            or peer in overlay.absent
+            or (plan.kinds[peer] == "ground" and peer != here)
+            for peer in peers
+        )
+
+    def first_hop_to(self, node: NodeId, now: Instant) -> NodeId | None:
+        hop = self._tree(self._me, now).first_hop(self.node_index.vertex.get(node, -1))
+        return None if hop is None else self.node_index.node[hop.node]
+
+    def delays_from(self, node: NodeId, now: Instant) -> Delays:
+        vertex = self.node_index.vertex.get(node)
+        if vertex is None or self._verdicts.get(node) == "gone":
+            return NOWHERE
+        self._cache.advance(now)
+        return self._cache.delays(vertex, lambda: self._delays(node, self._tree(node, now)))
+
+    def peek_delays_from(self, node: NodeId, at: Instant) -> Delays:
+        vertex = self.node_index.vertex.get(node)
+        if vertex is None or self._verdicts.get(node) == "gone":
+            return NOWHERE
+        return self._delays(node, earliest_arrival(self.plan, vertex, at, self.overlay))
+
+    def _delays(self, node: NodeId, tree: ArrivalTree) -> Delays:
+        """Convert a tree to delays, measured from its own departure, which may be a tick old."""
+        when = tree.arrivals()
+        start = int(when[self.node_index.vertex[node]])
+        assert start < FAR
+        return Delays(self.node_index, when, start)
+
+    def _tree(self, root: NodeId, now: Instant) -> ArrivalTree:
+        """Return the paths from `root` to all nodes, cached from its first search in this tick."""
+        start = self._cache.departure_time(now, ()) if root == self._me else now
+        self._cache.advance(now)
+        vertex = self.node_index.vertex[root]
+        overlay = self.overlay
+        return self._cache.tree(vertex, lambda: earliest_arrival(self.plan, vertex, start, overlay))
