@@ -93,7 +93,7 @@ SITE_NAMES_MAX = 65_536
 
 
 class SourceKeys(NamedTuple):
-    """What a node needs to prove who it is to a node that has never heard of it."""
+    """The means by which a node proves who it is to a node that has never heard of it."""
 
     signer: Signer
     verifier: Verifier

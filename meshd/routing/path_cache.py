@@ -28,7 +28,7 @@ NO_PATH_NS = 2 * SECOND
 """Time for which a search that found no path is not repeated, unless a link comes up."""
 
 PathKey: TypeAlias = tuple[NodeId, DeadLinks]
-"""What a path is for: the address that it leads to, and the links that it must avoid."""
+"""The key of a path: the address that it leads to, and the links that it must avoid."""
 
 
 class KnownPath(NamedTuple):
