@@ -51,6 +51,9 @@ MODEL = "model."
 MODEL_NAME_MAX = 96
 """Maximum length of a served model's name, in characters."""
 
+PYTHON = "python."
+"""Prefix of the feature `python.MAJOR.MINOR`, which says that a node offers that Python."""
+
 ACCELERATOR = "accelerator."
 """Prefix of the feature `accelerator.NAME`, which says that a node can run models on `NAME`."""
 

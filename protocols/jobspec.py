@@ -65,6 +65,12 @@ CPU = "cpu"
 ANY_ACCELERATOR = "any"
 """The accelerator name that lets each node use the best accelerator that it has."""
 
+PythonVersion: TypeAlias = Annotated[str, Meta(max_length=8, pattern=r"\A[0-9]+\.[0-9]+\Z")]
+"""A minor version of Python, such as "3.12"."""
+
+PIPE_VARIABLE = "MESHD_PIPE"
+"""The environment variable in which a daemon passes on the path of a piped shard's socket."""
+
 TOLERANCE_MAX = 0.1
 """Highest relative tolerance that a job may set for comparing the outputs of a model."""
 
@@ -254,6 +260,13 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The part CIDs of each model, input or file that is too large for one blob, by
     manifest CID.
     """
+    python: PythonVersion | UnsetType = UNSET
+    """The version of Python that a node must offer. It runs a command that is named "python"."""
+    piped: bool | UnsetType = UNSET
+    """Whether a command's standard input is a two-way pipe to the job's coordinator.
+
+    The workers of an executor are piped shards.
+    """
     live_output: bool | UnsetType = UNSET
     """Whether holders stream a program's standard output to the coordinator while it runs."""
     keep_going: bool | UnsetType = UNSET
@@ -303,6 +316,8 @@ class RunOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
 
     env: Environment = {}
     accelerator: Accelerator = CPU
+    python: PythonVersion | None = None
+    piped: bool = False
     parts: Parts = {}
     live_output: bool = False
     archives: Annotated[tuple[Text, ...], Meta(max_length=FILES_MAX)] = ()

@@ -33,9 +33,10 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     """The service that a new stream connects to on the receiving node.
 
     "tcp" and "udp" open a tunnel to `host` and `port`. "serve" connects to model serving.
+    "worker" offers the pipe of a piped shard to its coordinator, with "JOB/SHARD/EPOCH" as `host`.
     """
 
-    service: Literal["tcp", "udp", "serve"]
+    service: Literal["tcp", "udp", "serve", "worker"]
     host: Annotated[str, Meta(max_length=255)] = ""
     port: Annotated[int, Meta(ge=0, le=65_535)] = 0
 

@@ -10,10 +10,11 @@ from collections.abc import Callable, Generator, Iterable, Iterator
 from contextlib import closing, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Unpack
 from urllib.parse import urlencode
 
 from meshd.client.connection import Client, job_path
+from meshd.client.executor_options import WorkerOptions, open_executor
 from meshd.client.out_files import save_out_files, unreported_error
 from meshd.client.upload import send_files, submit_job
 from meshd.escaping import for_terminal
@@ -25,6 +26,7 @@ from protocols.errors import InputError, MeshError, NotFound
 from protocols.letter import INBOX
 
 if TYPE_CHECKING:
+    from meshd.client.executor import MeshExecutor
     from meshd.client.inference import Answer, FrameChannel
 
 ASK_S = 60.0
@@ -331,6 +333,42 @@ class Mesh:
                 "not-leading" if it was submitted to another node.
         """
         return dict(self._client.post(job_path(id, "/retry")))
+
+    # --- Python calls ---------------------------------------------------------------------------
+
+    def executor(
+        self,
+        workers: int | None = None,
+        *,
+        initializer: Callable[..., object] | None = None,
+        initargs: Iterable[Any] = (),
+        retries: int | None = None,
+        wait_s: float | None = None,
+        **options: Unpack[WorkerOptions],
+    ) -> MeshExecutor:
+        """Open a `concurrent.futures.Executor` whose workers run on the mesh's nodes.
+
+        It returns when the first worker has started, and the pool then grows into free slots. A
+        node qualifies if it runs with `--allow-command` and offers this Python's minor version.
+
+        Args:
+            workers: Upper bound on the number of workers, from 1 to 256. The default is 64.
+            initializer: A function that each worker, and each replacement, calls first.
+            initargs: The arguments of `initializer`.
+            retries: How often a call is rerun after its worker is lost. None sets no limit (at
+                least once), and 0 never reruns a call (at most once).
+            wait_s: Seconds for which no node may qualify before the executor fails. By default it
+                fails at once if none qualifies now, and after 120 s later on.
+            options: Placement and limits as in a job, such as `labels`, `region`, `memory_mb`
+                (default 2,048) and `env`. `WorkerOptions` lists them all.
+
+        Raises:
+            InputError: "bad-job-file" if the value of an option is invalid.
+            NotFound: "unknown-node" or "unknown-operator" if an option names an unknown one.
+            MeshError: "no-candidates" if no node qualifies, "worker-start-failed" if workers die
+                at startup, or "executors-full" if the daemon has too many executors.
+        """
+        return open_executor(self._client, workers, initializer, initargs, retries, wait_s, options)
 
     # --- served models --------------------------------------------------------------------------
 

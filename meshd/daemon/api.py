@@ -21,6 +21,7 @@ from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.daemon.handlers.dashboard import DashboardApi
 from meshd.daemon.handlers.endpoint import EndpointApi
 from meshd.daemon.handlers.events import EventLog
+from meshd.daemon.handlers.executors import ExecutorsApi
 from meshd.daemon.handlers.invitations import INVITATIONS_MAX, InvitationsApi
 from meshd.daemon.handlers.job_placement import PlacementApi
 from meshd.daemon.handlers.jobs import JobsApi
@@ -71,6 +72,7 @@ class DaemonApi:
         self.endpoint = EndpointApi(context, self.applications, self._inference_app)
         self.tunnels = TunnelsApi(context, self.applications)
         self.services = ServicesApi(context, self.models)
+        self.executors = ExecutorsApi(context, self.applications)
         self.blobs = BlobsApi(context)
         self.shutdown = Shutdown(context, self.applications, restarter)
         self.scene = SceneApi(context, self.routes, self.events)
@@ -376,6 +378,37 @@ OPERATIONS = (
         "/v1/services/{service}/stop",
         "Stop a service, keeping its last state",
         ServicesApi.stop,
+    ),
+    Operation(
+        "POST",
+        "/v1/executors",
+        "Keep an executor's workers running, and report on them until this request ends",
+        ExecutorsApi.open_executor,
+    ),
+    Operation(
+        "POST",
+        "/v1/executors/{executor}/workers/{worker:int}",
+        "Stream calls to a worker and its answers back (full duplex)",
+        ExecutorsApi.worker_pipe,
+    ),
+    Operation(
+        "PUT",
+        "/v1/executors/{executor}/values",
+        "Store the request body as a blob that is pinned while the executor is open",
+        ExecutorsApi.put_value,
+        status=201,
+    ),
+    Operation(
+        "POST",
+        "/v1/executors/{executor}/values/{cid}/drop",
+        "Unpin a blob that an executor has stored",
+        ExecutorsApi.drop_value,
+    ),
+    Operation(
+        "POST",
+        "/v1/executors/{executor}/close",
+        "Release an executor's workers",
+        ExecutorsApi.close_executor,
     ),
     Operation("GET", "/v1/served", "List the models that are served in the mesh", ModelsApi.served),
     Operation(

@@ -41,6 +41,7 @@ from meshd.core import Event, PlanLoaded
 from meshd.core.ports import ClockPort, ExecutorPort
 from meshd.core.revision import REVISION
 from meshd.daemon.api import OPERATIONS, DaemonApi
+from meshd.daemon.applications.piped_shards import PipedShards
 from meshd.daemon.context import DaemonContext, LightDelay
 from meshd.daemon.driver import Driver, NodePorts
 from meshd.daemon.element_updates import read_updates
@@ -349,12 +350,13 @@ class Daemon:
             await self._start_links(nursery)
             self.api = api = DaemonApi(self.context, self.links, self.invitations, self.restarter)
             self.driver.on_notification = api.events.on_notification
+            executor = PipedShards(self.context, self.executor, lambda: api.applications.streams)
             ports = NodePorts(
                 clock=self.shared.node_clock(self),
                 links=self.links,
                 store=self.store,
                 blobs=self.blobs,
-                executor=self.executor,
+                executor=executor,
                 on_elements=api.elements.on_published,
                 on_work=api.scene.work.on_step,
                 find_path=None if self.lattice is None else self.lattice.find_path,
@@ -368,6 +370,7 @@ class Daemon:
                 await nursery.start(self._load_plans)
             await nursery.start(api.dashboard.run)
             await nursery.start(api.applications.run)
+            nursery.start_soon(executor.serve)
             await api.endpoint.restore()
             app = control_app(OPERATIONS, api.bind)
             if self.config.metrics:

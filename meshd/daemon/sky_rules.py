@@ -21,10 +21,18 @@ from meshd.adapters.lost_store import STORE
 from meshd.core import Note, SkyRulesChanged
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import PlanSource
+from meshd.python_version import python_version
 from meshd.sky.element_schedule import TICK_NS
 from meshd.sky.timescale import format_time
 from protocols.errors import MeshError
-from protocols.features import ACCELERATOR, NODE_FEATURES, SKY_RULES_2, STREAMS, accelerators_in
+from protocols.features import (
+    ACCELERATOR,
+    NODE_FEATURES,
+    PYTHON,
+    SKY_RULES_2,
+    STREAMS,
+    accelerators_in,
+)
 from protocols.types import SECOND, Instant
 
 STATE = "sky-rules"
@@ -76,7 +84,7 @@ def _feature(since: Instant) -> str:
 def features_with(source: PlanSource | None, accelerators: Iterable[str]) -> tuple[str, ...]:
     """Return the features that a daemon advertises, including its sky rules and accelerators."""
     offered = (ACCELERATOR + name for name in accelerators)
-    return (*_features_by_rules(source), STREAMS, *offered)
+    return (*_features_by_rules(source), STREAMS, PYTHON + python_version(), *offered)
 
 
 def _features_by_rules(source: PlanSource | None) -> tuple[str, ...]:

@@ -158,6 +158,8 @@ def offer_of(
 def _options(spec: JobSpec, shard: ShardSpec) -> RunOptions | None:
     work = spec.work(shard)
     options = RunOptions(
+        python=spec.python or None,
+        piped=bool(spec.piped),
         env=work.env or {},
         accelerator=spec.accelerator or CPU,
         parts=spec.parts_of((work.model, shard.input, *(file.cid for file in work.files))),

@@ -21,7 +21,7 @@ from meshd.routing.router import Router
 from meshd.sky.timescale import format_time
 from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
-from protocols.features import ACCELERATOR, features_of
+from protocols.features import ACCELERATOR, PYTHON, features_of
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, PlacementSpec
 from protocols.types import Duration, Instant, NodeId
 
@@ -149,6 +149,8 @@ class PlacementConstraints:
             yield self._features(features)
         if job.accelerator and job.accelerator not in (CPU, ANY_ACCELERATOR):
             yield self._accelerator(job.accelerator)
+        if job.python:
+            yield self._python(job.python)
         if spec.nodes:
             named = frozenset(spec.nodes)
             yield lambda node, start, end: "" if node in named else "it is not in placement.nodes"
@@ -183,6 +185,17 @@ class PlacementConstraints:
         return lambda node, start, end: (
             reason if missing_features(self._router, node, wanted) else ""
         )
+
+    def _python(self, version: str) -> Check:
+        def check(node: NodeId, start: Instant, end: Instant) -> str:
+            member = self._router.members.get(node)
+            features = member.presence.features if member else ()
+            if PYTHON + version in features:
+                return ""
+            offered = [name.removeprefix(PYTHON) for name in features if name.startswith(PYTHON)]
+            return f"it has no Python {version}; it offers {', '.join(offered) or 'none'}"
+
+        return check
 
     def _labels(self, wanted: frozenset[str]) -> Check:
         def check(node: NodeId, start: Instant, end: Instant) -> str:

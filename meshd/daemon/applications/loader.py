@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import cached_property
 from typing import TYPE_CHECKING
 
@@ -31,6 +32,8 @@ class Applications:
     """
 
     nursery: trio.Nursery
+    on_worker_stream: Callable[[MeshStream, str], None]
+    """The callback that takes the stream of an executor's worker, given the id of its run."""
 
     def __init__(self, context: DaemonContext) -> None:
         self._context = context
@@ -98,5 +101,7 @@ class Applications:
         """Hand a stream that another node has opened to model serving or to the tunnel exit."""
         if target.service == "serve":
             await self.serving.messenger.accept(stream)
+        elif target.service == "worker":
+            self.on_worker_stream(stream, target.host)
         else:
             await self.tunnel_exit.accept(stream, target)

@@ -19,6 +19,7 @@ import psutil
 from meshd.core import RunShard
 from meshd.workers.child import limits
 from meshd.workers.child.process_tree import ProcessTree
+from meshd.workers.child.python_command import open_stdin, python_program
 from meshd.workers.child.run_folder import RunFolder, is_program
 from meshd.workers.child.watch import SAMPLE_S, FileWatch, MemoryWatch
 from protocols.errors import MeshError
@@ -51,7 +52,7 @@ def run(shard: RunShard, folder: RunFolder, target: Path, files: FileWatch) -> N
         raise MeshError("bad-input", "a command shard needs a command")
     try:
         with (
-            folder.stdin.open("rb") as stdin,
+            open_stdin(shard, folder.stdin) as stdin,
             target.open("wb") as stdout,
             folder.stderr.open("wb") as stderr,
         ):
@@ -162,6 +163,8 @@ def _program(shard: RunShard, folder: Path, search_path: str) -> list[str]:
         MeshError: "command-failed" if the program is not found.
     """
     name = shard.command[0]
+    if name == "python" and shard.options.python:
+        return [python_program(shard.options.python)]
     folders = os.pathsep.join(str(folder / entry) for entry in search_path.split(os.pathsep))
     if "/" not in name and shutil.which(name, path=folders):
         return [name]

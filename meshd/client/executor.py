@@ -1,0 +1,357 @@
+"""`MeshExecutor`, a `concurrent.futures.Executor` whose workers run on the nodes of a mesh."""
+
+from __future__ import annotations
+
+import atexit
+import itertools
+import os
+import pickle
+import sys
+import threading
+import time
+import weakref
+from collections import deque
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Executor, Future
+from dataclasses import dataclass, field
+from typing import Any, ClassVar, NamedTuple, ParamSpec, TypeVar
+
+from meshd.client.connection import CHUNK_BYTES
+from meshd.client.executor_session import ExecutorSession
+from meshd.client.worker_link import PendingCall
+from meshd.executor.errors import BrokenMeshExecutor
+from meshd.executor.pickling import FunctionCache, StoredValue, duration_key, pack_value, pickled
+from meshd.executor.worker.frames import is_plain
+from protocols.bounds import BLOB_BYTES_MAX
+from protocols.cid import Hasher
+from protocols.errors import InputError
+
+STORED_FUNCTION_BYTES = 1 << 20
+"""Size from which a pickled function is stored like a value, instead of going with each batch."""
+
+MAP_GROUP = 1_024
+"""Number of calls that `map` queues at a time, so that workers start on them meanwhile."""
+
+MAP_GROUP_S = 0.01
+"""Time after which `map` queues the calls that it has, if its input is slow to read or pickle."""
+
+P = ParamSpec("P")
+T = TypeVar("T")
+
+
+class _Function(NamedTuple):
+    """A function that is ready to be sent."""
+
+    key: Any
+    code: tuple[bytes, bool]
+    needs: tuple[StoredValue, ...]
+
+
+@dataclass(frozen=True)
+class PoolWorker:
+    """One worker process of an executor. Its replacement is a new object with the same index."""
+
+    index: int
+    """A number from 0 that no other live worker has. Calls read it in `MESHD_WORKER_INDEX`."""
+    node: str
+    """The name of the node that runs the worker."""
+    node_id: str = field(repr=False)
+    """The id of that node."""
+    job: str
+    """The id of the job whose only shard is this worker."""
+    _number: int = field(repr=False)
+    _executor: MeshExecutor = field(repr=False)
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        """Run a call on this worker, after the earlier calls that were submitted to it.
+
+        The call never moves. Its future raises `WorkerLost` if the worker ends first.
+        """
+        return self._executor._submit(fn, args, kwargs, self._number)
+
+
+class MeshExecutor(Executor):
+    """Runs Python calls on a pool of workers in the mesh. `Mesh.executor` creates one.
+
+    It is thread-safe. Leaving its `with` block waits for all calls and releases the workers. On
+    Ctrl-C, the workers are released at once.
+    """
+
+    opened: ClassVar[list[MeshExecutor]] = []
+    """The executors of this process that have not been shut down, oldest first."""
+
+    def __init__(self, session: ExecutorSession, workers: int) -> None:
+        self._session = session
+        self._max_workers = workers
+        """The upper bound on workers, under the name by which Dask reads it."""
+        self._functions = FunctionCache()
+        self._numbers = itertools.count()
+        self._pid = os.getpid()
+        self._values: weakref.WeakValueDictionary[str, StoredValue] = weakref.WeakValueDictionary()
+        self._unused: deque[str] = deque()
+        """The CIDs of stored values whose last reference has gone."""
+        self._storing = threading.RLock()
+
+    def start(self, request: dict[str, Any]) -> None:
+        """Open the executor on its daemon, and wait until its first worker has started."""
+        self._session.open(request)
+        self.opened.append(self)
+        atexit.register(self._at_exit)
+        try:
+            with self._session.changed:
+                while not self._session.links and self._session.broken is None:
+                    self._session.changed.wait()
+                if self._session.broken and self._session.broken.code != "initializer-failed":
+                    self._session.check()
+        except BaseException:
+            self.terminate()
+            raise
+
+    @property
+    def workers(self) -> list[PoolWorker]:
+        """The workers that are running now, in the order of their indexes."""
+        with self._session.changed:
+            links = sorted(self._session.links.values(), key=lambda link: link.started.index or 0)
+        reports = ((link.number, link.started) for link in links)
+        return [
+            PoolWorker(
+                started.index or 0, started.node_name, started.node, started.job, number, self
+            )
+            for number, started in reports
+        ]
+
+    def wait_for_workers(self, count: int, timeout: float | None = None) -> list[PoolWorker]:
+        """Wait until at least `count` workers have run their initializer, and return `workers`.
+
+        Raises:
+            ValueError: If `count` is above the executor's upper bound.
+            TimeoutError: If there are still too few after `timeout` seconds.
+        """
+        if count > self._max_workers:
+            raise ValueError(f"the executor has at most {self._max_workers} workers, not {count}")
+        session = self._session
+
+        def has_enough() -> bool:
+            session.check()
+            return sum(link.is_ready for link in session.links.values()) >= count
+
+        with session.changed:
+            if not session.changed.wait_for(has_enough, timeout):
+                message = f"fewer than {count} workers were ready after {timeout:g} s"
+                raise TimeoutError(f"{message}; `meshd nodes` shows the free slots")
+            return self.workers
+
+    def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
+        """Schedule `fn(*args, **kwargs)` on any worker, and return its future.
+
+        The function and its arguments are pickled before this returns, so later changes to them do
+        not affect the call. If they cannot be pickled, the future holds that error.
+
+        Raises:
+            RuntimeError: If the executor has been shut down.
+            BrokenMeshExecutor: If it can run no more calls.
+        """
+        return self._submit(fn, args, kwargs, None)
+
+    def map(
+        self,
+        fn: Callable[..., T],
+        *iterables: Iterable[Any],
+        timeout: float | None = None,
+        chunksize: int = 1,
+    ) -> Iterator[T]:
+        """Schedule a call for each item at once, and return an iterator over the results in order.
+
+        The function is pickled once. Closing the iterator cancels the calls that were not sent.
+
+        Args:
+            fn: The function, which receives one item of each iterable.
+            iterables: The arguments. The shortest one ends the map, as in the built-in `map`.
+            timeout: Seconds after this call at which waiting for a result raises `TimeoutError`.
+            chunksize: Has no effect, because batches adapt to the duration of the calls.
+        """
+        if chunksize < 1:
+            raise ValueError("chunksize must be >= 1.")
+        self._check()
+        deadline = None if timeout is None else time.monotonic() + timeout
+        function = self._prepare(fn, is_shared=True)
+        futures: deque[Future[T]] = deque()
+        group: list[PendingCall] = []
+        due = time.monotonic() + MAP_GROUP_S
+        for arguments in zip(*iterables, strict=False):
+            try:
+                group.append(self._call(function, arguments, {}, None))
+                futures.append(group[-1].future)
+            except Exception as error:  # noqa: BLE001 (pickling runs the user's code)
+                futures.append(_failed(error))
+            if len(group) >= MAP_GROUP or time.monotonic() >= due:
+                self._session.submit(group)
+                group = []
+                due = time.monotonic() + MAP_GROUP_S
+        self._session.submit(group)
+        return _results(futures, deadline)
+
+    def put(self, value: object) -> Any:
+        """Store a large value once, and return a `StoredValue` to use in its place in calls.
+
+        The value crosses to each node once, when a call there first needs it. All calls on a worker
+        share one copy, so they must not change it, and its NumPy arrays are read-only.
+
+        Raises:
+            InputError: "blob-too-large" if the pickled value exceeds 1 GiB.
+            MeshError: "store-full" or "disk-full" if the daemon has no room for it.
+        """
+        self._check()
+        pieces, needs = pack_value(value)
+        size = sum(map(len, pieces))
+        if size > BLOB_BYTES_MAX:
+            message = f"the value has {size:,} bytes, and the limit is {BLOB_BYTES_MAX:,}"
+            raise InputError("blob-too-large", f"{message}; store it in several parts")
+        hasher = Hasher()
+        for piece in pieces:
+            hasher.update(piece)
+        with self._storing:
+            stored = self._values.get(hasher.cid())
+            if stored is None:
+                self._drop_unused()
+                path = f"/v1/executors/{self._session.id}/values"
+                answer = self._session.client.request("PUT", path, _chunks(pieces))
+                if hasher.cid().encode() not in answer:
+                    raise InputError("hash-mismatch", "the value changed while it was being stored")
+                stored = StoredValue(hasher.cid(), size, self._session.id, needs)
+                self._values[stored.cid] = stored
+                # The garbage collector may run under any lock, so it only leaves a note.
+                weakref.finalize(stored, self._unused.append, stored.cid)
+        return stored
+
+    def shutdown(self, wait: bool = True, *, cancel_futures: bool = False) -> None:
+        """Accept no more calls, and release the workers when the unfinished calls are done.
+
+        Args:
+            wait: Whether to return only when that has happened.
+            cancel_futures: Whether to cancel the calls that have not been sent to a worker.
+        """
+        session = self._session
+        if os.getpid() != self._pid:
+            return
+        if self in self.opened:
+            self.opened.remove(self)
+        session.shut_down(cancel_futures=cancel_futures)
+        if wait and not session.is_own_thread:
+            try:
+                with session.changed:
+                    session.changed.wait_for(lambda: session.is_closed)
+            except KeyboardInterrupt:
+                self.terminate()
+                raise
+            atexit.unregister(self._at_exit)
+
+    def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
+        if isinstance(error, KeyboardInterrupt):
+            self.terminate()
+        else:
+            self.shutdown()
+
+    def terminate(self) -> None:
+        """Cancel or fail every unfinished call, and release the workers without waiting."""
+        self.shutdown(wait=False, cancel_futures=True)
+        self._session.abort(BrokenMeshExecutor("stopped", "the executor was interrupted"))
+        atexit.unregister(self._at_exit)
+
+    def _at_exit(self) -> None:
+        """Finish the calls before the interpreter exits, as the standard executors do."""
+        if not isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
+            self.shutdown()
+
+    # --- calls ----------------------------------------------------------------------------------
+
+    def _check(self) -> None:
+        if os.getpid() != self._pid:
+            raise RuntimeError("a forked process cannot use its parent's executor; open a new one")
+        self._session.check()
+        if self._unused:
+            self._drop_unused()
+
+    def _drop_unused(self) -> None:
+        with self._storing:
+            while self._unused:
+                cid = self._unused.popleft()
+                if cid not in self._values:
+                    self._session.drop(cid)
+
+    def _submit(
+        self, fn: Callable[..., T], args: tuple[Any, ...], kwargs: Any, worker: int | None
+    ) -> Future[T]:
+        self._check()
+        try:
+            call = self._call(self._prepare(fn, is_shared=False), args, kwargs, worker)
+        except Exception as error:  # noqa: BLE001 (pickling runs the user's code)
+            return _failed(error)
+        self._session.submit([call])
+        return call.future
+
+    def _prepare(self, fn: Callable[..., Any], *, is_shared: bool) -> _Function:
+        """Pickle a function. With `is_shared`, its calls may share a copy even if it has state."""
+        function, is_stateless = self._functions.pickled(fn)
+        is_reusable = is_shared or is_stateless
+        if len(function.data) >= STORED_FUNCTION_BYTES:
+            needs = function.needs
+            function = pickled(_LoadedFrom(self.put(function.data)))
+            function = function._replace(needs=needs + function.needs)
+        return _Function(duration_key(fn), (function.data, is_reusable), function.needs)
+
+    def _call(
+        self, function: _Function, args: tuple[Any, ...], kwargs: Any, worker: int | None
+    ) -> PendingCall:
+        arguments: tuple[Any, ...] | bytes = args
+        needs = function.needs
+        size_bytes = 0
+        if kwargs or not all(map(is_plain, args)):
+            arguments, more = pickled((args, kwargs))
+            needs += more
+            size_bytes = len(arguments)
+        if needs and any(value.executor != self._session.id for value in needs):
+            raise ValueError("a stored value belongs to another executor; call put on this one")
+        if not function.code[1]:
+            size_bytes += len(function.code[0])
+        return PendingCall(
+            next(self._numbers),
+            function.key,
+            size_bytes,
+            worker,
+            code=function.code,
+            arguments=arguments,
+            needs=needs,
+        )
+
+
+@dataclass(frozen=True)
+class _LoadedFrom:
+    """An object that is unpickled as the object whose pickle is a stored value."""
+
+    stored: StoredValue
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return pickle.loads, (self.stored,)
+
+
+def _failed(error: Exception) -> Future[Any]:
+    future: Future[Any] = Future()
+    future.set_exception(error)
+    return future
+
+
+def _results(futures: deque[Future[T]], deadline: float | None) -> Iterator[T]:
+    try:
+        while futures:
+            futures[0].exception(None if deadline is None else deadline - time.monotonic())
+            yield futures.popleft().result()
+    finally:
+        for future in futures:
+            future.cancel()
+
+
+def _chunks(pieces: list[memoryview]) -> Iterator[bytes]:
+    for piece in pieces:
+        for offset in range(0, len(piece), CHUNK_BYTES):
+            yield bytes(piece[offset : offset + CHUNK_BYTES])

@@ -1,0 +1,175 @@
+"""Turns the arguments of `Mesh.executor` into the job of a worker, and opens the executor."""
+
+from __future__ import annotations
+
+import operator
+import os
+import sys
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TypedDict
+
+import msgspec
+
+from meshd.api.executor_schema import WORKERS_MAX
+from meshd.client.connection import Client
+from meshd.client.upload import upload
+from meshd.jobfiles.build import BuiltJob, build
+from meshd.jobfiles.content import Content
+from meshd.jobfiles.parser import JobDocument
+from meshd.jobfiles.read import check_job
+from meshd.jobfiles.schema import Placement, Region
+from meshd.names import did_you_mean
+from meshd.python_version import python_version
+from protocols.errors import MeshError
+from protocols.jobspec import Limits
+
+if TYPE_CHECKING:
+    from meshd.client.executor import MeshExecutor
+
+WORKERS = 64
+"""Default upper bound on the number of an executor's workers."""
+
+MEMORY_MB = 2_048
+"""Default memory limit of a worker, in mebibytes."""
+
+WALL_S = 86_400.0
+"""Default time limit of a worker, which is the longest that a shard may run."""
+
+DEADLINE_S = 604_800.0
+"""The deadline of a worker's job in mission time, which is the longest that a job may have."""
+
+ESTIMATE_S = 30.0
+"""Default time for which a node must still qualify, and have power, in order to get a worker."""
+
+_ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
+"""The default environment of a worker, which keeps numerical libraries within its one slot."""
+
+_LIMITS = ("memory_mb", "scratch_mb", "wall_s")
+"""The options that belong to a job's `limits`."""
+
+
+class WorkerOptions(TypedDict, total=False):
+    """The options of `Mesh.executor` that have the same meaning as the keys of a job file."""
+
+    name: str
+    """The start of the names of the workers' jobs. The default is the name of the script."""
+    labels: Sequence[str]
+    nodes: Sequence[str]
+    operator: str
+    region: Region | Mapping[str, Any] | str
+    """A `Region`, its keys as a dict, or the name of a place."""
+    spread: str
+    sunlit: bool
+    placement: Placement
+    """The six options above as one object, as in a `Job`."""
+    memory_mb: int
+    scratch_mb: int
+    wall_s: float
+    """The time limit of one worker. A worker is renewed after half of it."""
+    limits: Limits
+    """The three options above as one object, as in a `Job`."""
+    estimate_s: float
+    """The time for which a node must stay over the region or in sunlight to get a worker."""
+    priority: int
+    env: Mapping[str, str]
+    files: Sequence[str]
+    """Files and folders below the working directory, which each worker finds at the same paths."""
+
+
+def open_executor(
+    client: Client,
+    workers: int | None,
+    initializer: Callable[..., object] | None,
+    initargs: Iterable[Any],
+    retries: int | None,
+    wait_s: float | None,
+    options: WorkerOptions,
+) -> MeshExecutor:
+    """Open an executor and wait for its first worker. `Mesh.executor` describes the arguments."""
+    from meshd.client.executor import MeshExecutor  # cloudpickle would slow down every command
+    from meshd.client.executor_session import ExecutorSession
+    from meshd.executor.pickling import pickled
+
+    workers = WORKERS if workers is None else operator.index(workers)
+    if not 1 <= workers <= WORKERS_MAX:
+        raise ValueError(f"workers must be between 1 and {WORKERS_MAX}, not {workers}")
+    if retries is not None and operator.index(retries) < 0:
+        raise ValueError(f"retries must be None or at least 0, not {retries}")
+    if wait_s is not None and not wait_s >= 0:
+        raise ValueError(f"wait_s must be None or at least 0, not {wait_s}")
+    if initializer is not None and not callable(initializer):
+        raise TypeError("initializer must be a callable")
+    setup = None if initializer is None else pickled((initializer, tuple(initargs)))
+    if setup is not None and setup.needs:
+        raise ValueError("a stored value belongs to another executor; pass the value itself")
+    job = worker_job(options)
+    upload(client, job.blobs)
+    executor = MeshExecutor(ExecutorSession(client, retries, setup), workers)
+    wait_s = wait_s and min(wait_s, sys.float_info.max)  # JSON has no infinity
+    try:
+        executor.start({"spec": job.spec, "workers": workers, "wait_s": wait_s})
+    except MeshError as error:
+        if error.code != "unknown-path":
+            raise
+        message = "the daemon runs a release without executors; upgrade it and start it again"
+        raise MeshError("node-too-old", message) from None
+    return executor
+
+
+def worker_job(options: WorkerOptions) -> BuiltJob:
+    """Build the job that runs one worker.
+
+    Raises:
+        TypeError: If an option is unknown.
+        InputError: "bad-job-file" if the value of an option is invalid.
+    """
+    from meshd.executor.program import COMMAND, PROGRAM_FILE, worker_program
+
+    document = JobDocument(_job_document(dict(options)), {})
+    job = build(check_job(document, Path.cwd(), "the executor", "executor"))
+    program = {"path": PROGRAM_FILE, "cid": job.blobs.add(Content.of(worker_program()))}
+    job.spec["files"] = [*job.spec["files"], program]
+    job.spec["shards"][0]["command"] = list(COMMAND)
+    job.spec["python"] = python_version()
+    job.spec["piped"] = True
+    return job
+
+
+def _job_document(options: dict[str, Any]) -> dict[str, Any]:
+    """Arrange the options as the document of a job file, so that they are checked like one."""
+    known = list(WorkerOptions.__annotations__)
+    for name in options:
+        if name not in known:
+            raise TypeError(f"executor() has no option {name!r}{did_you_mean(name, known)}")
+    given = {name: value for name, value in options.items() if value is not None}
+    for name in ("labels", "nodes", "files"):
+        if isinstance(given.get(name), str | os.PathLike):
+            given[name] = [given[name]]
+    if isinstance(given.get("region"), str):
+        given["region"] = {"place": given["region"]}
+    given["env"] = _ONE_THREAD | dict(given.get("env", {}))
+    placement = _changed(given.pop("placement", Placement()))
+    limits = {"memory_mb": MEMORY_MB, "wall_s": WALL_S} | _changed(given.pop("limits", Limits()))
+    placement |= {name: given.pop(name) for name in Placement.__struct_fields__ if name in given}
+    limits |= {name: given.pop(name) for name in _LIMITS if name in given}
+    script = Path(sys.argv[0]).stem if sys.argv and sys.argv[0].endswith(".py") else "python"
+    defaults = {"name": script[:80], "estimate_s": min(ESTIMATE_S, _number(limits["wall_s"]))}
+    fixed = {"kind": "command", "command": ["python3"], "deadline_s": DEADLINE_S, "guardians": 1}
+    fixed["retries"] = 0  # The executor replaces a worker that fails, under a new job.
+    document = defaults | given | fixed | {"placement": placement, "limits": limits}
+    return dict(msgspec.to_builtins(document, enc_hook=os.fspath))
+
+
+def _changed(settings: Any) -> dict[str, Any]:
+    """Return the fields of a `Placement` or `Limits` that differ from their defaults."""
+    if isinstance(settings, Mapping):
+        return dict(settings)
+    defaults = msgspec.to_builtins(type(settings)())
+    values = msgspec.to_builtins(settings)
+    return {name: value for name, value in values.items() if value != defaults.get(name)}
+
+
+def _number(value: object) -> float:
+    """Return a positive number unchanged. The check of the job reports any other value."""
+    return value if isinstance(value, int | float) and value > 0 else ESTIMATE_S

@@ -1,0 +1,411 @@
+"""The threads and connections behind a `MeshExecutor`, which drive its sans-I/O `Dispatcher`.
+
+One thread reads the daemon's reports about workers, and each worker has a `WorkerLink`. One lock
+guards the dispatcher. Futures are completed outside that lock, because their callbacks may submit.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import pickle
+import threading
+import time
+import weakref
+from collections.abc import Iterator, Sequence
+from concurrent.futures import InvalidStateError
+from contextlib import suppress
+from functools import cache
+from http.client import HTTPConnection
+from typing import Any
+
+import msgspec
+
+from meshd.api.executor_schema import ExecutorReport
+from meshd.client.connection import Client
+from meshd.client.worker_link import PendingCall, WorkerLink
+from meshd.executor.dispatch import (
+    KILLS_MAX,
+    Action,
+    Call,
+    CloseWorker,
+    Dispatcher,
+    FailCall,
+    SendBatch,
+)
+from meshd.executor.errors import BrokenMeshExecutor, WorkerLost, exception_of
+from meshd.executor.own_modules import OwnModules
+from meshd.executor.pickling import Pickled
+from meshd.executor.worker.frames import FrameKind, Outcome, frame
+from protocols.errors import MeshError
+
+FAILED_STARTS_MAX = 3
+"""Number of workers in a row that may fail to start before an executor without any gives up."""
+
+HELD_BYTES_MAX = 512 << 20
+"""Size of the arguments of unfinished calls above which `submit` waits (backpressure)."""
+
+INDEX_VARIABLE = "MESHD_WORKER_INDEX"
+"""The environment variable in which a worker finds its index."""
+
+NODE_VARIABLE = "MESHD_WORKER_NODE"
+"""The environment variable in which a worker finds the name of its node."""
+
+_NO_FAULT = ("released", "worker-lost", "cancelled", "deadline")
+"""The codes of a worker's end that do not suggest that the next worker will fail to start too."""
+
+_log = logging.getLogger("meshd")
+
+
+class ExecutorSession:
+    """One open executor: its workers, and its unfinished calls.
+
+    Args:
+        client: The connection to the daemon.
+        retries: How often a call is rerun after the loss of a worker, or None for no limit.
+        initializer: The pickled initializer and its arguments, or None.
+    """
+
+    def __init__(self, client: Client, retries: int | None, initializer: Pickled | None) -> None:
+        self.id = ""
+        self.client = _UninheritedClient(client)
+        self.links: dict[int, WorkerLink] = {}
+        self.changed = threading.Condition(threading.RLock())
+        """The lock of all state, which is notified when workers change or calls finish."""
+        self.broken: BrokenMeshExecutor | None = None
+        self.is_shut_down = False
+        self.is_closed = False
+        """Whether the daemon's reports have ended, and with them all workers."""
+        self._retries = retries
+        self._initializer = initializer
+        self._dispatcher = Dispatcher(retries, self._may_start)
+        self._modules = OwnModules()
+        self._names: frozenset[str] = frozenset()
+        self._calls: dict[int, PendingCall] = {}
+        self._held_bytes = 0
+        self._failed_starts = 0
+        self._is_released = False
+        self._own_thread = threading.local()
+
+    def open(self, request: dict[str, Any]) -> None:
+        """Ask the daemon for workers, and start the thread that follows its reports.
+
+        Raises:
+            MeshError: The daemon's reason for refusing the executor.
+        """
+        self._names = self._modules.names()
+        rows = self.client.lines_of("/v1/executors", **request)
+        opened = next(rows, None)
+        if opened is None:
+            raise MeshError("daemon-gone", "the daemon stopped before the executor was open")
+        self.id = opened["executor"]
+        threading.Thread(target=self._follow, args=(rows,), name="meshd", daemon=True).start()
+
+    @property
+    def is_own_thread(self) -> bool:
+        """Whether the current thread delivers results, and so must not wait for any."""
+        return hasattr(self._own_thread, "is_marked")
+
+    def check(self) -> None:
+        """Raise the error that the standard executors raise when they accept no more calls."""
+        if self.broken is not None:
+            raise _copy_of(self.broken)
+        if self.is_shut_down:
+            raise RuntimeError("cannot schedule new futures after shutdown")
+
+    def submit(self, calls: Sequence[PendingCall]) -> None:
+        """Queue calls, after waiting if unfinished calls hold too much memory."""
+        names = self._modules.names()
+        with self.changed:
+            while self._held_bytes > HELD_BYTES_MAX and not self.is_own_thread:
+                self.changed.wait()
+            self.check()
+            self._names = names
+            for call in calls:
+                self._calls[call.number] = call
+                self._held_bytes += call.size_bytes
+            failed = self._perform(self._dispatcher.on_submitted(calls, time.monotonic_ns()))
+        self._fail(failed, "it has ended")
+
+    def drop(self, cid: str) -> None:
+        """Free a stored value on the workers and in the daemon."""
+        with self.changed:
+            for link in self.links.values():
+                link.drop(cid)
+        with suppress(MeshError):  # The value is released with the executor too.
+            self.client.post(f"/v1/executors/{self.id}/values/{cid}/drop")
+
+    def shut_down(self, *, cancel_futures: bool) -> None:
+        """Accept no more calls, and release the workers once the unfinished calls are done."""
+        with self.changed:
+            self.is_shut_down = True
+            calls = list(self._calls.values())
+        for call in calls if cancel_futures else ():
+            call.future.cancel()
+        with self.changed:
+            for call in calls:
+                if call.future.cancelled() and call.number in self._calls:
+                    self._may_start(call)
+        self._release_if_done()
+
+    def abort(self, error: BrokenMeshExecutor) -> None:
+        """Fail all unfinished calls, and release the workers at once."""
+        with self.changed:
+            self.broken = self.broken or error
+            calls = list(self._calls.values())
+            self._calls.clear()
+            self._held_bytes = 0
+            self.changed.notify_all()
+        for call in calls:
+            if call.is_started or call.future.set_running_or_notify_cancel():
+                _settle(call, None, _copy_of(error))
+        self._release_if_done()
+
+    def _release_if_done(self) -> None:
+        with self.changed:
+            is_ending = self.is_shut_down or self.broken is not None
+            if not is_ending or self._calls or self._is_released:
+                return
+            self._is_released = True
+        with suppress(MeshError):  # A daemon that is gone has no workers to release.
+            self.client.post(f"/v1/executors/{self.id}/close")
+
+    # --- the dispatcher's effects ---------------------------------------------------------------
+
+    def _may_start(self, call: Call) -> bool:
+        """Mark a call's future as running, or forget the call if it has been cancelled."""
+        pending = self._calls.get(call.number)
+        if pending is None:
+            return False
+        if pending.future.set_running_or_notify_cancel():
+            return True
+        self._forget(pending)
+        return False
+
+    def _forget(self, call: PendingCall) -> None:
+        del self._calls[call.number]
+        self._held_bytes -= call.size_bytes
+        if self._held_bytes + call.size_bytes > HELD_BYTES_MAX:
+            self.changed.notify_all()
+
+    def _perform(self, actions: list[Action]) -> list[tuple[PendingCall, str]]:
+        """Perform effects under the lock, and return the calls to fail outside it, with reasons."""
+        failed: list[tuple[PendingCall, str]] = []
+        for action in actions:
+            match action:
+                case SendBatch(worker=worker, calls=calls):
+                    needs = [
+                        v for call in calls if isinstance(call, PendingCall) for v in call.needs
+                    ]
+                    self.links[worker].prepare(self._names, needs)
+                    self.links[worker].send(action)
+                case CloseWorker(worker=worker):
+                    self.links.pop(worker).close()
+                case FailCall(call=call, reason=reason):
+                    if call.number in self._calls and (call.is_started or self._may_start(call)):
+                        failed.append((self._calls[call.number], reason))
+                        self._forget(self._calls[call.number])
+        return failed
+
+    def _fail(self, failed: list[tuple[PendingCall, str]], why: str, worker: str = "") -> None:
+        for call, reason in failed:
+            message = f"{worker or 'the worker'} was lost: {why}"
+            if reason == "kills":
+                message = f"{KILLS_MAX} workers died while running this call; the last, {message}"
+            elif reason == "retries":
+                message += f"; the call is not run again, because retries={self._retries}"
+            code = "worker-killed" if reason == "kills" else "worker-lost"
+            _settle(call, None, WorkerLost(code, message))
+
+    # --- the daemon's reports -------------------------------------------------------------------
+
+    def _follow(self, rows: Iterator[Any]) -> None:
+        self._own_thread.is_marked = True
+        links: dict[int | None, WorkerLink] = {}
+        error = BrokenMeshExecutor("daemon-gone", "the daemon stopped while the executor was open")
+        try:
+            for row in rows:
+                self._on_report(msgspec.convert(row, ExecutorReport), links)
+        except MeshError as lost:
+            error = BrokenMeshExecutor(lost.code, lost.message)
+        finally:
+            if not self._is_released:
+                self.abort(error)
+            for link in links.values():
+                link.ending.set_result(ExecutorReport("ended", self.id, code="released"))
+            with self.changed:
+                self.is_closed = True
+                self.changed.notify_all()
+
+    def _on_report(self, report: ExecutorReport, links: dict[int | None, WorkerLink]) -> None:
+        match report.event:
+            case "started":
+                links[report.worker] = link = WorkerLink(report, self._modules)
+                self._add(link)
+            case "retiring":
+                with self.changed:
+                    link = links[report.worker]
+                    self._perform(self._dispatcher.on_retiring(link.number, time.monotonic_ns()))
+            case "ended" if report.worker in links:
+                links.pop(report.worker).ending.set_result(report)
+            case "ended":
+                self._on_failed_start(report)
+            case "waiting":
+                _log.warning("the executor is waiting for a worker: %s", report.message)
+            case "failed":
+                self.abort(BrokenMeshExecutor(report.code, report.message))
+
+    def _add(self, link: WorkerLink) -> None:
+        started = link.started
+        environment = {INDEX_VARIABLE: str(started.index), NODE_VARIABLE: started.node_name}
+        initializer = self._initializer
+        with self.changed:
+            link.prepare(self._names, ())
+            link.send(frame(FrameKind.SETUP, (environment, initializer and initializer.data)))
+            self.links[link.number] = link
+            self._dispatcher.on_started(link.number)
+            self.changed.notify_all()
+        threading.Thread(target=self._serve, args=(link,), name="meshd", daemon=True).start()
+
+    def _on_failed_start(self, report: ExecutorReport) -> None:
+        """Give up if workers keep dying before they are ready, and none is working."""
+        if report.code in _NO_FAULT:
+            return
+        where = f" on {report.node_name}" if report.node_name else ""
+        message = f"a worker could not start{where}: {report.message} [{report.code}]"
+        with self.changed:
+            self._failed_starts += 1
+            is_working = any(link.is_ready for link in self.links.values())
+            is_hopeless = self._failed_starts >= FAILED_STARTS_MAX and not is_working
+        if is_hopeless:
+            self.abort(BrokenMeshExecutor("worker-start-failed", message))
+        elif is_working:
+            _log.warning(message)
+
+    # --- the workers' messages ------------------------------------------------------------------
+
+    def _serve(self, link: WorkerLink) -> None:
+        """Read a worker's messages until its pipe ends, then retry or fail its calls."""
+        self._own_thread.is_marked = True
+        try:
+            link.run(self.client, self._on_message)
+        finally:
+            link.close()
+            ended = link.ending.result()
+            with self.changed:
+                self.links.pop(link.number, None)
+                now = time.monotonic_ns()
+                lost = self._dispatcher.on_lost(link.number, now, has_crashed=ended.crashed)
+                failed = self._perform(lost)
+                self.changed.notify_all()
+            name = f"worker {link.started.index} on {link.started.node_name}"
+            self._fail(failed, ended.message, name)
+            if not link.is_ready:
+                self._on_failed_start(ended)
+            self._release_if_done()
+
+    def _on_message(self, link: WorkerLink, kind: int, message: Any) -> None:
+        now = time.monotonic_ns()
+        if kind == FrameKind.ANSWERS:
+            self._on_answers(link, message, now)
+        elif kind == FrameKind.HANDED_BACK:
+            numbers, took_ns = message
+            with self.changed:
+                self._perform(self._dispatcher.on_handed_back(link.number, numbers, took_ns, now))
+        elif message is not None:
+            node = link.started.node_name
+            text = f"the initializer failed on {node}: {message[1]}"
+            error = BrokenMeshExecutor("initializer-failed", text)
+            error.__cause__ = exception_of(message, node)
+            self.abort(error)
+        else:
+            with self.changed:
+                link.is_ready = True
+                self._failed_starts = 0
+                if link.number in self.links:
+                    self._perform(self._dispatcher.on_ready(link.number, now))
+                self.changed.notify_all()
+        if self.is_shut_down:
+            self._release_if_done()
+
+    def _on_answers(self, link: WorkerLink, answers: list[Any], now: int) -> None:
+        with self.changed:
+            times = [(number, took_ns) for number, took_ns, _, _ in answers]
+            self._perform(self._dispatcher.on_answered(link.number, times, now))
+            calls = [self._calls.get(number) for number, _ in times]
+        for call, (number, _, outcome, value) in zip(calls, answers, strict=True):
+            parts = link.parts.pop(number, None)
+            if call is None:
+                continue
+            if outcome == Outcome.PLAIN:
+                _settle(call, value, None)
+            else:
+                _settle(call, *_unpickled(outcome, value, parts, link.started.node_name))
+        with self.changed:  # Forget them only now, so that a shutdown waits for their results.
+            for call in calls:
+                if call is not None and call.number in self._calls:
+                    self._forget(call)
+
+
+def _unpickled(
+    outcome: int, value: Any, parts: bytearray | None, node: str
+) -> tuple[Any, BaseException | None]:
+    """Return the result of a call, or the exception that it or the loading of its result raised."""
+    if outcome == Outcome.RAISED:
+        return None, exception_of(value, node)
+    if parts is not None:
+        parts += value
+    try:
+        return pickle.loads(parts or value), None
+    except Exception as error:  # noqa: BLE001 (unpickling runs the user's code)
+        error.add_note(f"The call returned on node {node}, but its result cannot be loaded here.")
+        return None, error
+
+
+def _settle(call: PendingCall, result: Any, error: BaseException | None) -> None:
+    try:
+        if error is None:
+            call.future.set_result(result)
+        else:
+            call.future.set_exception(error)
+    except InvalidStateError:  # The executor was aborted meanwhile.
+        return
+
+
+def _copy_of(error: BrokenMeshExecutor) -> BrokenMeshExecutor:
+    """Return a fresh exception, so that the tracebacks of different calls do not accumulate."""
+    copy = BrokenMeshExecutor(error.code, error.message)
+    copy.__cause__ = error.__cause__
+    return copy
+
+
+class _UninheritedClient(Client):
+    """A client whose connections are closed in forked children.
+
+    The daemon notices the caller's death by its connections closing, which a child that outlives
+    the caller would otherwise prevent.
+    """
+
+    def __init__(self, client: Client) -> None:
+        vars(self).update(vars(client))
+
+    def _connection(self, answer_s: float | None) -> tuple[HTTPConnection, dict[str, str]]:
+        connection, headers = super()._connection(answer_s)
+        _connections().add(connection)
+        return connection, headers
+
+
+@cache
+def _connections() -> weakref.WeakSet[HTTPConnection]:
+    """Return the set of connections that a forked child replaces with the null device."""
+    connections: weakref.WeakSet[HTTPConnection] = weakref.WeakSet()
+
+    def disconnect() -> None:
+        null = os.open(os.devnull, os.O_RDWR)
+        for connection in list(connections):
+            if connection.sock is not None and connection.sock.fileno() >= 0:
+                os.dup2(null, connection.sock.fileno(), inheritable=False)
+        os.close(null)
+
+    os.register_at_fork(after_in_child=disconnect)
+    return connections

@@ -1,0 +1,135 @@
+"""The client's connection to one worker: a thread that writes frames and one that reads them."""
+
+from __future__ import annotations
+
+import codecs
+import pickle
+import queue
+import sys
+import threading
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from meshd.api.executor_schema import ExecutorReport
+from meshd.client.connection import CHUNK_BYTES, Client, DuplexRequest
+from meshd.executor.dispatch import Call, SendBatch
+from meshd.executor.own_modules import OwnModules
+from meshd.executor.pickling import StoredValue
+from meshd.executor.worker.frames import FrameKind, FrameReader, frame, raw_frame
+from protocols.errors import MeshError
+
+
+@dataclass(slots=True, eq=False)
+class PendingCall(Call):
+    """A call with all that is needed to send it again and to deliver its result."""
+
+    code: tuple[bytes, bool] = (b"", False)
+    """The pickled function, and whether one loaded copy of it may serve several calls."""
+    arguments: tuple[Any, ...] | bytes = ()
+    """The positional arguments if all are plain, or else the pickled arguments and keywords."""
+    needs: tuple[StoredValue, ...] = ()
+    future: Future[Any] = field(default_factory=Future)
+
+
+class WorkerLink:
+    """The pipe to one worker, as a full-duplex request to the daemon.
+
+    The methods that send never block. The caller must hold the executor's lock for them.
+    """
+
+    def __init__(self, started: ExecutorReport, modules: OwnModules) -> None:
+        assert started.worker is not None
+        self.started = started
+        self.number = started.worker
+        self.is_ready = False
+        self.ending: Future[ExecutorReport] = Future()
+        """The daemon's report of the worker's end."""
+        self.parts: dict[int, bytearray] = {}
+        """The pieces of large results that have arrived so far, by call number."""
+        self._modules = modules
+        self._outbox: queue.SimpleQueue[bytes | SendBatch | None] = queue.SimpleQueue()
+        self._sent_names: frozenset[str] = frozenset()
+        self._sent_values: set[str] = set()
+        decoder = codecs.getincrementaldecoder("utf-8")
+        self._decoders = {descriptor: decoder("replace") for descriptor in (1, 2)}
+
+    def prepare(self, names: frozenset[str], needs: Sequence[StoredValue]) -> None:
+        """Send the names of the caller's modules if they changed, and missing stored values."""
+        if names is not self._sent_names:
+            self._sent_names = names
+            self._outbox.put(frame(FrameKind.MODULES, names))
+        for value in needs:
+            if value.cid not in self._sent_values:
+                self._sent_values.add(value.cid)
+                self._outbox.put(raw_frame(FrameKind.FETCH, value.cid.encode()))
+
+    def send(self, message: bytes | SendBatch) -> None:
+        """Queue a frame, or a batch that the writing thread encodes."""
+        self._outbox.put(message)
+
+    def drop(self, cid: str) -> None:
+        """Let the worker free a stored value, if it has received it."""
+        if cid in self._sent_values:
+            self._sent_values.remove(cid)
+            self._outbox.put(raw_frame(FrameKind.DROP, cid.encode()))
+
+    def close(self) -> None:
+        """End the pipe after the queued frames, which releases the worker."""
+        self._outbox.put(None)
+
+    def run(self, client: Client, on_message: Callable[[WorkerLink, int, Any], None]) -> None:
+        """Connect, and pass on the worker's messages until its pipe ends."""
+        path = f"/v1/executors/{self.started.executor}/workers/{self.number}"
+        with suppress(MeshError), client.duplex(path) as request:  # `ending` gives the reason
+            threading.Thread(target=self._write, args=(request,), daemon=True).start()
+            frames = FrameReader(request.read)
+            while (received := frames.next_frame()) is not None:
+                self._on_frame(received[0], pickle.loads(received[1]), on_message)
+
+    def _on_frame(
+        self, kind: int, message: Any, on_message: Callable[[WorkerLink, int, Any], None]
+    ) -> None:
+        match kind:
+            case FrameKind.OUTPUT:
+                self._print(*message)
+            case FrameKind.IMPORT:
+                self._outbox.put(frame(FrameKind.SOURCE, (message, self._modules.source(message))))
+            case FrameKind.PART:
+                self.parts.setdefault(message[0], bytearray()).extend(message[1])
+            case _:
+                on_message(self, kind, message)
+
+    def _print(self, descriptor: int, data: bytes) -> None:
+        """Write what a call has printed to the same stream of this process, unchanged."""
+        stream = sys.stdout if descriptor == 1 else sys.stderr
+        text = self._decoders[descriptor].decode(data)
+        with suppress(AttributeError, OSError, ValueError):  # The stream is missing or closed.
+            try:
+                stream.write(text)
+            except UnicodeEncodeError:
+                stream.write(text.encode("ascii", "backslashreplace").decode())
+            stream.flush()
+
+    def _write(self, request: DuplexRequest) -> None:
+        while (message := self._outbox.get()) is not None:
+            data = message if isinstance(message, bytes) else _batch_frame(message)
+            del message  # The calls hold their stored values.
+            for offset in range(0, len(data), CHUNK_BYTES):
+                if not request.write(data[offset : offset + CHUNK_BYTES]):
+                    return
+        request.write(b"")
+
+
+def _batch_frame(batch: SendBatch) -> bytes:
+    """Encode a batch, with each distinct function once."""
+    functions: dict[tuple[bytes, bool], int] = {}
+    calls = []
+    for call in batch.calls:
+        assert isinstance(call, PendingCall)
+        calls.append((call.number, functions.setdefault(call.code, len(functions)), call.arguments))
+    is_movable = batch.calls[0].worker is None
+    message = (list(functions), calls, batch.is_careful, is_movable, batch.patience_ns)
+    return frame(FrameKind.BATCH, message)

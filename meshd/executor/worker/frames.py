@@ -1,0 +1,127 @@
+"""The frames that a caller and its worker exchange: a kind, a length and a payload.
+
+Unless its kind says otherwise, a payload is a pickled tuple of built-in types. Users' objects are
+pickled separately inside it, so that one that cannot be loaded fails only its own call.
+"""
+
+from __future__ import annotations
+
+import pickle
+import struct
+from collections.abc import Callable
+from enum import IntEnum
+
+HEADER = struct.Struct(">BQ")
+"""The start of a frame: its kind in one byte, and the length of its payload in eight."""
+
+PACKAGE = "meshd_worker"
+"""The name of this package on a node."""
+
+PLAIN_TYPES = frozenset({int, float, bool, complex, type(None)})
+"""The small immutable types whose values travel in a frame without a pickle of their own."""
+
+PLAIN_LENGTH_MAX = 256
+"""Maximum length of a string or bytes object that travels without a pickle of its own."""
+
+ALIGNMENT = 64
+"""The boundary, in bytes, on which each buffer of a stored value starts."""
+
+
+class FrameKind(IntEnum):
+    """The kinds of frame. Those below 16 go to the worker, and the others come from it."""
+
+    SETUP = 1
+    """The worker's environment variables, and the pickled call of its initializer or None."""
+    BATCH = 2
+    """Pickled functions, calls as (number, function index, arguments), and three settings.
+
+    The settings say whether the batch is careful, whether its calls may be handed back, and after
+    how many nanoseconds it is overdue.
+    """
+    FETCH = 3
+    """The CID of a stored value, in ASCII. The node's daemon appends `BLOB` or `NO_BLOB`."""
+    BLOB = 4
+    """The raw bytes of the value that the last `FETCH` named."""
+    NO_BLOB = 5
+    """The reason, in UTF-8, why that value could not be fetched."""
+    DROP = 6
+    """The CID of a stored value that no call needs any more, in ASCII."""
+    MODULES = 7
+    """The top-level names of the caller's own modules."""
+    SOURCE = 8
+    """The reply to `IMPORT`: a module's name, and (path, source, is package) or None."""
+    READY = 16
+    """None if the initializer has returned, or else its failure."""
+    ANSWERS = 17
+    """A list of (call number, run time in nanoseconds, `Outcome`, value)."""
+    PART = 18
+    """A call's number, and the next piece of its large pickled result."""
+    HANDED_BACK = 19
+    """The numbers of calls that will not run here, and the run time of the current call."""
+    OUTPUT = 20
+    """The file descriptor, 1 or 2, and the bytes that a call has written to it."""
+    IMPORT = 21
+    """The name of one of the caller's modules that the worker needs."""
+
+
+class Outcome(IntEnum):
+    """How the value in the answer to a call is to be read."""
+
+    PLAIN = 0
+    """The value is the result itself."""
+    PICKLED = 1
+    """The value is the end of the pickled result, after any `PART` frames."""
+    RAISED = 2
+    """The value is a failure: the pickled exception or None, its summary and its traceback."""
+
+
+def is_plain(value: object) -> bool:
+    """Return whether a value is small and immutable, and so needs no pickle of its own."""
+    if type(value) is str or type(value) is bytes:
+        return len(value) <= PLAIN_LENGTH_MAX
+    return type(value) in PLAIN_TYPES
+
+
+def raw_frame(kind: FrameKind, payload: bytes) -> bytes:
+    """Return a frame whose payload is the given bytes."""
+    return HEADER.pack(kind, len(payload)) + payload
+
+
+def frame(kind: FrameKind, message: object) -> bytes:
+    """Return a frame whose payload is the pickled message."""
+    return raw_frame(kind, pickle.dumps(message, pickle.HIGHEST_PROTOCOL))
+
+
+class FrameReader:
+    """Splits a byte stream into frames.
+
+    Args:
+        read: Blocks until it can return the next bytes of the stream, or b"" at its end.
+    """
+
+    def __init__(self, read: Callable[[], bytes]) -> None:
+        self._read = read
+        self._unread = memoryview(b"")
+
+    def next_frame(self) -> tuple[int, bytearray] | None:
+        """Return the next frame's kind and payload, or None if the stream ends first."""
+        header = self._take(HEADER.size)
+        if header is None:
+            return None
+        kind, length = HEADER.unpack(header)
+        payload = self._take(length)
+        return None if payload is None else (kind, payload)
+
+    def _take(self, length: int) -> bytearray | None:
+        data = bytearray(length)
+        filled = 0
+        while filled < length:
+            if not self._unread:
+                self._unread = memoryview(self._read())
+                if not self._unread:
+                    return None
+            piece = self._unread[: length - filled]
+            data[filled : filled + len(piece)] = piece
+            filled += len(piece)
+            self._unread = self._unread[len(piece) :]
+        return data

@@ -1,0 +1,225 @@
+"""The worker's main loop, which runs batches of calls in order and answers them.
+
+Calls run on the main thread. A second thread reads the pipe, and ends the process as soon as the
+caller is gone. A third watches long batches: it sends the answers and the output so far, and hands
+back waiting calls when a batch is overdue.
+"""
+
+from __future__ import annotations
+
+import os
+import pickle
+import queue
+import sys
+import threading
+import time
+import traceback
+from collections import deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
+
+from .frames import FrameKind, FrameReader, Outcome, is_plain
+from .importer import CallerImporter
+from .pipe import CapturedOutput, Pipe
+from .results import failure_of, pickle_result
+from .state import SCRIPT, VALUES
+
+WATCH_S = 0.05
+"""Interval at which a running batch is checked, and its answers and output so far are sent."""
+
+UNSENT_BYTES_MAX = 1 << 20
+"""Total size of the waiting answers at which they are sent before the end of their batch."""
+
+
+@dataclass(slots=True)
+class Batch:
+    """A batch of calls, as described by `FrameKind.BATCH`."""
+
+    functions: list[tuple[bytes, bool]]
+    """Each pickled function, and whether one loaded copy may serve consecutive calls."""
+    calls: deque[tuple[int, int, Any]]
+    """The calls that have not started. Arguments are a plain tuple, or pickled with keywords."""
+    is_careful: bool
+    is_movable: bool
+    patience_ns: int
+    begun_at: int | None = None
+
+
+class CallRunner:
+    """Runs the calls that arrive on a pipe."""
+
+    def __init__(self, pipe: Pipe, outputs: list[CapturedOutput], importer: CallerImporter) -> None:
+        self._pipe = pipe
+        self._outputs = outputs
+        self._importer = importer
+        self._inbox: queue.SimpleQueue[Any] = queue.SimpleQueue()
+        self._batches: deque[Batch] = deque()
+        """The running batch, followed by those that wait."""
+        self._answers: list[tuple[int, int, int, Any]] = []
+        self._unsent_bytes = 0
+        self._lock = threading.RLock()
+        """Guards the calls of the batches and the answers."""
+        self._call_begun_at = 0
+        self._function: tuple[bytes, Callable[..., Any]] | None = None
+        """The pickle and the loaded copy of the last function, if that copy may be reused."""
+        self._fetching = ""
+
+    # --- the main thread ------------------------------------------------------------------------
+
+    def run(self) -> None:
+        """Run the initializer, then every batch, until the reading thread ends the process."""
+        self._set_up(*self._inbox.get())
+        while True:
+            batch = self._inbox.get()
+            batch.begun_at = self._call_begun_at = time.monotonic_ns()
+            while self._run_next(batch):
+                if batch.is_careful or self._unsent_bytes >= UNSENT_BYTES_MAX:
+                    self._finish_calls()
+            self._finish_calls()
+            with self._lock:
+                self._batches.popleft()
+
+    def _set_up(self, environment: dict[str, str], initializer: bytes | None) -> None:
+        os.environ.update(environment)
+        failure = None
+        try:
+            if initializer is not None:
+                function, arguments = SCRIPT.loads(initializer)
+                function(*arguments)
+                SCRIPT.own_all()
+        except BaseException as error:  # noqa: BLE001 (the caller receives it)
+            failure = failure_of(error)
+        self._finish_calls()
+        self._pipe.send(FrameKind.READY, failure)
+
+    def _run_next(self, batch: Batch) -> bool:
+        """Run the next call of a batch and keep its answer. Return False if none is left."""
+        with self._lock:
+            if not batch.calls:
+                return False
+            number, index, arguments = batch.calls.popleft()
+        begun_at = self._call_begun_at = time.monotonic_ns()
+        try:
+            function = self._load(*batch.functions[index])
+            if type(arguments) is tuple:
+                value = function(*arguments)
+            else:
+                positional, keywords = SCRIPT.loads(arguments)
+                value = function(*positional, **keywords)
+            outcome = Outcome.PLAIN.value
+            if not is_plain(value):
+                outcome = Outcome.PICKLED.value
+                value = pickle_result(self._pipe, number, value)
+                self._unsent_bytes += len(value)
+        except BaseException as error:  # noqa: BLE001 (it belongs to the call)
+            outcome = Outcome.RAISED.value
+            value = failure_of(error)
+        with self._lock:
+            self._answers.append((number, time.monotonic_ns() - begun_at, outcome, value))
+        return True
+
+    def _load(self, data: bytes, is_reusable: bool) -> Callable[..., Any]:
+        if is_reusable and self._function is not None and self._function[0] == data:
+            return self._function[1]
+        self._function = None
+        function: Callable[..., Any] = SCRIPT.loads(data)
+        if is_reusable:
+            self._function = (data, function)
+        return function
+
+    def _finish_calls(self) -> None:
+        """Send what the finished calls have printed, and then their answers."""
+        for output in self._outputs:
+            output.flush()
+        self._send_answers()
+
+    def _send_answers(self) -> None:
+        with self._lock:
+            if self._answers:
+                self._pipe.send(FrameKind.ANSWERS, self._answers)
+                self._answers = []
+                self._unsent_bytes = 0
+
+    # --- the other threads ----------------------------------------------------------------------
+
+    def read(self) -> None:
+        """Handle the caller's frames until the pipe closes."""
+        frames = FrameReader(self._pipe.read)
+        while (received := frames.next_frame()) is not None:
+            self._on_frame(*received)
+            del received  # Do not hold a dropped value until the next frame arrives.
+
+    def _on_frame(self, kind: int, payload: bytearray) -> None:
+        match kind:
+            case FrameKind.BATCH:
+                functions, calls, *settings = pickle.loads(payload)
+                batch = Batch(functions, deque(calls), *settings)
+                self._batches.append(batch)
+                self._inbox.put(batch)
+            case FrameKind.SETUP:
+                self._inbox.put(pickle.loads(payload))
+            case FrameKind.FETCH:
+                self._fetching = payload.decode()
+            case FrameKind.BLOB:
+                VALUES.add(self._fetching, payload)
+            case FrameKind.NO_BLOB:
+                VALUES.add(self._fetching, payload.decode())
+            case FrameKind.DROP:
+                VALUES.drop(payload.decode())
+            case FrameKind.MODULES:
+                self._importer.names = frozenset(pickle.loads(payload))
+            case FrameKind.SOURCE:
+                self._importer.on_source(*pickle.loads(payload))
+
+    def watch(self) -> None:
+        """Report on the running batch at intervals, for as long as the process lives."""
+        while True:
+            time.sleep(WATCH_S)
+            for output in self._outputs:
+                output.forward()
+            with self._lock:
+                self._send_answers()
+                self._hand_back_if_overdue()
+
+    def _hand_back_if_overdue(self) -> None:
+        batches = self._batches.copy()
+        now = time.monotonic_ns()
+        if not batches or now - (batches[0].begun_at or now) < batches[0].patience_ns:
+            return
+        numbers = []
+        for batch in batches:
+            if batch.is_movable:
+                numbers += [number for number, _, _ in batch.calls]
+                batch.calls.clear()
+        if numbers:
+            self._pipe.send(FrameKind.HANDED_BACK, (numbers, now - self._call_begun_at))
+
+
+def main() -> None:
+    """Serve the caller on the socket that is this process's standard input."""
+    pipe = Pipe(os.dup(0))
+    os.dup2(os.open(os.devnull, os.O_RDONLY), 0)
+    log = os.dup(2)  # The job's log, whose end explains a crash.
+    outputs = [CapturedOutput(pipe, 1), CapturedOutput(pipe, 2)]
+    for output in outputs:
+        output.install()
+    importer = CallerImporter(pipe)
+    sys.meta_path.insert(0, importer)
+    SCRIPT.install()
+    runner = CallRunner(pipe, outputs, importer)
+    for task in (runner.read, runner.watch):
+        threading.Thread(target=_run_and_exit, args=(task, log), daemon=True).start()
+    _run_and_exit(runner.run, log)
+
+
+def _run_and_exit(task: Callable[[], None], log: int) -> None:
+    """Run one of the worker's loops, and end the process when it returns or fails."""
+    status = 1
+    try:
+        task()
+        status = 0
+    except BaseException:  # noqa: BLE001 (the job's log receives it)
+        os.write(log, traceback.format_exc().encode())
+    finally:
+        os._exit(status)
