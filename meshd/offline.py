@@ -12,26 +12,35 @@ from dataclasses import asdict, dataclass, field, replace
 from functools import cache, partial
 from pathlib import Path
 from statistics import median
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeAlias
 
 from meshd.adapters.atomic_file import write_atomically
 from meshd.adapters.clock import MissionClock
-from meshd.adapters.compiler import compile_kernels
+from meshd.adapters.compiler import compile_kernels, compile_lattice_kernels
 from meshd.adapters.sky_files import check_memory, fits_memory, load_sky, load_stations
 from meshd.adapters.terminal import print_status, print_warning, working
 from meshd.adapters.user_files import expand_station_files, read_user_text, with_user_functions
 from meshd.contacts import ContactPlan, LinkPolicy, build_plan, policy_with, rules_of
 from meshd.contacts.explain import LinkGeometry
 from meshd.contacts.link_policy import routing_of
+from meshd.contacts.plan_builder import check_plannable
 from meshd.contacts.plan_diff import diff_plans
 from meshd.contacts.plan_file import NAME, decode_plan, encode_plan
-from meshd.contacts.shell_detection import CatalogStructure, structure_of
+from meshd.contacts.shell_detection import CatalogStructure, FittedShell, structure_of
 from meshd.contacts.topology_metrics import topology_metrics
 from meshd.intake.places import name_of_place
 from meshd.interchange.ion import ImportedPlan, read_ion
 from meshd.jobfiles.content import Content
-from meshd.routing.answer import link_json, links_span, plan_links, predict_links
+from meshd.lattice import Lattice
+from meshd.lattice.metrics import LatticeMetrics, lattice_metrics
+from meshd.routing.answer import lattice_links, link_json, links_span, plan_links, predict_links
 from meshd.routing.explain import LinkGeometrySource
+from meshd.routing.lattice_query import (
+    check_lattice_query,
+    finder_for,
+    lattice_instant,
+    lattice_timeline,
+)
 from meshd.routing.own_rule import check_rule
 from meshd.routing.query import RouteQuery, TimelineAnswer, answer_instant, answer_timeline
 from meshd.sky import Sky, format_time, parse_time
@@ -66,17 +75,19 @@ class OfflineSource:
         """The source as the user typed it, for labelling results."""
         return self.constellation or self.plan or " ".join(self.catalog or ())
 
-    def open(self, places: Sequence[str]) -> OfflineContext:
+    def open(self, places: Sequence[str], *, allow_lattice: bool = False) -> OfflineContext:
         """Load the constellation or contact plan, and resolve the given place names in it.
 
         Cities and coordinates among `places` are added to a constellation as ground stations.
 
         Raises:
-            InputError: "usage" unless exactly one source is set.
+            InputError: "usage" unless exactly one source is set, and "bad-policy" if the link
+                policy is `lattice`, which has no contact plan, unless `allow_lattice` is true.
         """
         if sum(map(bool, (self.constellation, self.catalog, self.plan))) != 1:
             raise InputError("usage", "give one of --constellation, --catalog and --plan")
-        compile_kernels(lambda line: print_status(f"meshd: {line}"))
+        if not self.constellation:
+            compile_kernels(_report)
         now = MissionClock().now()
         rules = rules_of(self.link or ())
         if self.plan:
@@ -92,6 +103,11 @@ class OfflineSource:
         loaded = self.load(rules.get("rules", SKY_RULES))
         sky, names = with_places(loaded.sky, list(expand_station_files(places)))
         policy = policy_with(sky, with_user_functions(rules))
+        if not allow_lattice:
+            check_plannable(policy)
+        if self.constellation and policy.isl != "lattice":
+            compile_kernels(_report)
+            now = MissionClock().now()  # Compiling may have taken minutes.
         return OfflineContext(names, first_instant(sky, now), replace(loaded, sky=sky), policy)
 
     def load(self, rules: int) -> LoadedSky:
@@ -100,6 +116,16 @@ class OfflineSource:
             if self.constellation:
                 return sky_from_constellation(self.constellation)
             return load_sky(self.catalog or (), rules=rules)
+
+
+def _report(line: str) -> None:
+    print_status(f"meshd: {line}")
+
+
+def _lattice(sky: Sky, policy: LinkPolicy) -> Lattice:
+    """Build a lattice, and compile its kernels with a message if this is their first use."""
+    compile_lattice_kernels(_report)
+    return Lattice.from_sky(sky, policy)
 
 
 def _build(sky: Sky, policy: LinkPolicy, start: Instant, end: Instant) -> ContactPlan:
@@ -131,6 +157,16 @@ class OfflineContext:
     """The constellation's link policy, or None for an imported plan."""
     imported: ImportedPlan | None = field(default=None, repr=False)
     """The contact plan read from `--plan`, or None for a constellation."""
+
+    @property
+    def is_lattice(self) -> bool:
+        """Whether links follow from the policy `lattice`, so that there is no contact plan."""
+        return self.policy is not None and self.policy.isl == "lattice"
+
+    def lattice(self) -> Lattice:
+        """Return the lattice of a context for which `is_lattice` is true."""
+        assert self.loaded is not None and self.policy is not None
+        return _lattice(self.loaded.sky, self.policy)
 
     def at(self, text: str | None) -> Instant:
         """Parse a time option such as `--at`, returning `now` if it was not given."""
@@ -226,21 +262,26 @@ def offline_links(
     """
     length = links_span(duration)
     _check_ends(places[:1])
-    context = source.open(places)
+    context = source.open(places, allow_lattice=True)
     name = context.names[0]
     begin = context.at(start)
     end = context.end_of(begin, length)
     about = context.report_source(begin, length)
     if context.loaded is None or context.policy is None:
         rows = plan_links(context.plan(begin, end), name, begin, end)
+    elif context.is_lattice:
+        lattice = context.lattice()
+        with working("predicting contacts"):
+            rows = lattice_links(lattice, lattice.index_of(name), begin, end)
     else:
         with working("predicting contacts") as advance:
             rows = predict_links(context.loaded.sky, context.policy, name, (begin, end), advance)
+    now = format_time(context.now)
     return {
         "node": name,
         "from": format_time(begin),
         "until": format_time(end),
-        "links": [link_json(row, name, format_time(context.now)) for row in rows],
+        "links": [link_json(row, name, now) for row in rows],
         **about,
     }
 
@@ -279,31 +320,65 @@ def offline_routes(
     """
     places = [place for pair in pairs for place in pair]
     _check_ends(places)
+    contexts = [source.open((*places, *stations), allow_lattice=True) for source in sources]
+    if any(context.is_lattice for context in contexts):
+        check_lattice_query(query)
     found: list[FoundRoute] = []
-    first: Instant | None = None
-    for source in sources:
-        context = source.open((*places, *stations))
-        first = context.now if first is None else first
+    first = contexts[0].now
+    for source, context in zip(sources, contexts, strict=True):
         if abs(context.now - first) < HOUR:  # Both are the current time, read a moment apart.
             context = replace(context, now=first)
         start = context.at(query.at)
         about = {"sky": source.name, **context.report_source(start, query.window_ns())}
-        predict = cache(partial(_predict, context, start))
+        search = (_lattice_search if context.is_lattice else _plan_search)(context, start, query)
         for number in range(len(pairs)):
             names = context.names[2 * number], context.names[2 * number + 1]
-            if query.timeline:
-                timelines = _timeline(context, names, predict(query.window_ns()), query)
-                found.append(FoundRoute({**timelines.answer, **about}, timelines))
-                continue
             try:
-                answer = _instant(context, names, predict, query)
+                answer, timelines = search(names)
             except MeshError as error:
                 if error.code != "no-route" or len(pairs) * len(sources) == 1:
                     raise
                 answer = {"from": names[0], "to": names[1], "at": format_time(start), "path": []}
                 answer["why"] = error.message
-            found.append(FoundRoute({**answer, **about}))
+                timelines = None
+            found.append(FoundRoute({**answer, **about}, timelines))
     return found
+
+
+_Search: TypeAlias = Callable[[tuple[str, str]], FoundRoute]
+"""A function that answers one query for a pair of site names."""
+
+
+def _plan_search(context: OfflineContext, start: Instant, query: RouteQuery) -> _Search:
+    """Return a search that predicts each contact plan only once for all pairs."""
+    predict = cache(partial(_predict, context, start))
+
+    def search(names: tuple[str, str]) -> FoundRoute:
+        if not query.timeline:
+            return FoundRoute(_instant(context, names, predict, query))
+        timelines = _timeline(context, names, predict(query.window_ns()), query)
+        return FoundRoute(timelines.answer, timelines)
+
+    return search
+
+
+def _lattice_search(context: OfflineContext, start: Instant, query: RouteQuery) -> _Search:
+    lattice = context.lattice()
+    finder = finder_for(lattice, query)
+    length = query.window_ns()
+
+    def search(names: tuple[str, str]) -> FoundRoute:
+        ends = lattice.index_of(names[0]), lattice.index_of(names[1])
+        with working("following paths") as advance:
+            if not query.timeline:
+                return FoundRoute(lattice_instant(finder, ends, start, query))
+            window = start, start + length
+            timelines = lattice_timeline(
+                finder, ends, window, query, lambda at: advance((at - start) / length)
+            )
+        return FoundRoute(timelines.answer, timelines)
+
+    return search
 
 
 class _Prediction(NamedTuple):
@@ -452,13 +527,58 @@ class TopologyReport:
         return plan
 
 
+@dataclass(frozen=True, slots=True)
+class LatticeReport:
+    """The data behind `meshd topology` for a lattice, which has no plan to save or compare."""
+
+    lattice: Lattice
+    span: tuple[Instant, Instant]
+    measured: LatticeMetrics
+    seconds: float
+    """Wall-clock time taken to measure the lattice, in seconds."""
+    warnings: list[str]
+
+    def answer(self) -> dict[str, Any]:
+        """Return the keys of `TopologyReport.answer`, and the sizes of the samples in `sampled`."""
+        shells = self.lattice.shells
+        fitted = [FittedShell(s.altitude_km, s.inclination_deg, s.total, s.planes) for s in shells]
+        return {
+            "from": format_time(self.span[0]),
+            "until": format_time(self.span[1]),
+            "policy": self.lattice.policy.name,
+            "satellites": self.lattice.n_satellites,
+            "relays": sum(shell.total for shell in shells if shell.relay),
+            "shells": len(shells),
+            "planes": sum(shell.planes for shell in shells),
+            "strays": 0,
+            **self.measured.metrics._asdict(),
+            "sampled": {"instants": self.measured.instants, "satellites": self.measured.followed},
+            "plan_bytes": 0,
+            "seconds": round(self.seconds, 3),
+            "sites_failed": 0,
+            "fitted_shells": [asdict(shell) for shell in fitted],
+            "warnings": self.warnings,
+            "refused": [],
+        }
+
+
+def _lattice_report(
+    lattice: Lattice, span: tuple[Instant, Instant], warnings: list[str]
+) -> LatticeReport:
+    clock = MissionClock()
+    with working("measuring the mesh") as advance:
+        measured = lattice_metrics(lattice, *span, advance)
+    return LatticeReport(lattice, span, measured, (clock.now() - clock.epoch) / SECOND, warnings)
+
+
 def build_report(
     source: OfflineSource,
     rules: dict[str, Any],
     start: str | None,
     duration: str,
     places: Sequence[str],
-) -> TopologyReport:
+    needs_plan: bool = False,
+) -> TopologyReport | LatticeReport:
     """Predict the contact plan of a constellation and detect its shells, for `meshd topology`.
 
     Args:
@@ -467,6 +587,7 @@ def build_report(
         start: The value of `--from`, or None for the epoch of the newest elements.
         duration: The length of the period, such as "2h".
         places: Ground stations to add.
+        needs_plan: Whether the plan is to be saved or compared, which rules out a lattice.
 
     Raises:
         InputError: "usage" unless `source` has exactly one of a catalog and a constellation.
@@ -479,6 +600,12 @@ def build_report(
     sky = loaded.sky.with_stations((*loaded.sky.stations, *load_stations(places)))
     begin = _start(sky, start)
     policy = policy_with(sky, chosen)
+    if policy.isl == "lattice":
+        if needs_plan:
+            message = "--save and --against need a contact plan, and a lattice has none: omit them"
+            raise InputError("usage", message)
+        span = begin, begin + links_span(duration)
+        return _lattice_report(_lattice(sky, policy), span, loaded.warnings(begin))
     clock = MissionClock()
     plan = _build(sky, policy, begin, begin + links_span(duration))
     loaded = loaded.during(begin, plan.end)

@@ -11,9 +11,9 @@ from typing import Any, TypeAlias
 
 import numpy as np
 
-from meshd.routing.answer import great_circle_rtt_ms
+from meshd.routing.answer import ground_rtt_ms
 from meshd.routing.query import FIBRE_INDEX
-from meshd.routing.timeline import Timeline, samples_of
+from meshd.routing.timeline import PathHistory, samples_of
 from meshd.sky import format_time
 from protocols.errors import InputError
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
@@ -49,7 +49,7 @@ _SERIES = ("#0072b2", "#d55e00", "#009e73", "#cc79a7", "#e69f00", "#56b4e9", "#0
 _DASHES = ("solid", (0, (4, 1.5)), (0, (1, 1.2)), (0, (5, 1.5, 1, 1.5)))
 """Matplotlib line styles that distinguish curves of the same colour."""
 
-Curve: TypeAlias = tuple[str, Timeline, Timeline | None]
+Curve: TypeAlias = tuple[str, PathHistory, PathHistory | None]
 """One curve to plot: the constellation's name, the path timeline, and a timeline to compare.
 
 The last item holds the best paths if the timeline shows stable paths, and is None otherwise.
@@ -114,9 +114,8 @@ _LOOK: Any = {
 """Matplotlib style settings (rcParams) for the figure."""
 
 
-def _draw(axes: Any, timeline: Timeline, best: Timeline | None) -> None:
+def _draw(axes: Any, timeline: PathHistory, best: PathHistory | None) -> None:
     """Draw one timeline with its great-circle bounds, path changes and periods without a path."""
-    plan = timeline.plan
     span_ns = timeline.end - timeline.start
     unit, name = _unit(span_ns)
     axes.grid(axis="y", linewidth=0.8)
@@ -125,7 +124,7 @@ def _draw(axes: Any, timeline: Timeline, best: Timeline | None) -> None:
         _line(axes, best, unit, {"color": BEST, "linewidth": 1.4, "label": "best path"})
     label = "best path" if best is None else "stable path"
     top = _line(axes, timeline, unit, {"color": ROUTE, "linewidth": 1.9, "label": label})
-    light_ms = great_circle_rtt_ms(plan, timeline.source, timeline.target, timeline.start)
+    light_ms = ground_rtt_ms(timeline.end_positions())
     if np.isfinite(light_ms):
         _bound(axes, light_ms * FIBRE_INDEX, FIBRE, f"great-circle fibre (n = {FIBRE_INDEX})")
         _bound(axes, light_ms, LIGHT, "great-circle light in vacuum")
@@ -192,16 +191,16 @@ def _utc(at: Instant) -> str:
     return f"{format_time(at)[:19].replace('T', ' ')} UTC"
 
 
-def _pair(timeline: Timeline) -> str:
-    return " to ".join(timeline.plan.names[site] for site in (timeline.source, timeline.target))
+def _pair(timeline: PathHistory) -> str:
+    return " to ".join(timeline.names[site] for site in (timeline.source, timeline.target))
 
 
-def _change_count(timeline: Timeline) -> str:
+def _change_count(timeline: PathHistory) -> str:
     changes = len(timeline.intervals) - 1
     return f"{changes} path change{'s' * (changes != 1)}"
 
 
-def _line(axes: Any, timeline: Timeline, unit: int, style: dict[str, Any]) -> float:
+def _line(axes: Any, timeline: PathHistory, unit: int, style: dict[str, Any]) -> float:
     """Draw the round-trip time with a break at each path change, and return its maximum in ms."""
     samples = samples_of(
         timeline, max(100 * MILLISECOND, (timeline.end - timeline.start) // 20_000)
@@ -218,7 +217,7 @@ def _bound(axes: Any, value_ms: float, colour: str, label: str) -> None:
     axes.axhline(value_ms, color=colour, linewidth=1.3, linestyle=(0, (5, 3)), label=label)
 
 
-def _changes(axes: Any, timeline: Timeline, unit: int) -> None:
+def _changes(axes: Any, timeline: PathHistory, unit: int) -> None:
     """Mark each path change with a tick at the top, and with a vertical line if there are few."""
     at = [(interval.begin - timeline.start) / unit for interval in timeline.intervals[1:]]
     frame = axes.get_xaxis_transform()
@@ -227,7 +226,7 @@ def _changes(axes: Any, timeline: Timeline, unit: int) -> None:
     axes.vlines(at, 0.982, 1.0, transform=frame, color=INK, linewidth=0.9)
 
 
-def _gaps(axes: Any, timeline: Timeline, unit: int) -> None:
+def _gaps(axes: Any, timeline: PathHistory, unit: int) -> None:
     """Shade the periods in which there is no path."""
     label: str | None = "no path"
     for interval in timeline.intervals:

@@ -31,6 +31,9 @@ from protocols.errors import InputError
 PLACE_HELP = "Centre of the region: a city, or LAT,LON such as 50.1,-20.3 or 33.9S,18.4E."
 """Help text shared by the PLACE argument and the `--place` option."""
 
+LATTICE_ROWS_SHOWN = 10
+"""Number of current passes, and of upcoming ones, in the table for a lattice. --json has all."""
+
 Radius = Annotated[
     float, typer.Option("--radius-km", help="Radius of the region around the place, in km.")
 ]
@@ -102,7 +105,9 @@ def show(
 ) -> None:
     """List the satellites over a region, now and upcoming.
 
-    With --constellation or --catalog, no daemon is needed.
+    With --constellation or --catalog, no daemon is needed. Thousands of the satellites of
+    spacex-odc are over a region at once, so the table shows only those that stay longest and those
+    that come next. --json lists all.
 
     Example: meshd region show London --constellation starlink-1 --for 10m
     """
@@ -111,12 +116,13 @@ def show(
         from meshd.offline import OfflineSource  # imports NumPy (150 ms)
         from meshd.routing.region import RegionQuery, region_coverage
 
-        context = OfflineSource(constellation, catalog).open(())
+        context = OfflineSource(constellation, catalog).open((), allow_lattice=True)
         assert context.loaded is not None and context.policy is not None
         at = context.at(start)
         region = RegionQuery(place, radius_km, speed_km_h, heading_deg, span)
         context.report_source(at, region.length())
-        check_memory(context.loaded.sky.n_sites, region.length())
+        if not context.is_lattice:
+            check_memory(context.loaded.sky.n_sites, region.length())
         with working("predicting passes"):
             answer = region_coverage(context.loaded.sky, context.policy, region, at)
     else:
@@ -137,6 +143,10 @@ def show(
 def _print_region(answer: dict[str, Any]) -> None:
     region = f"{answer['radius_km']:g} km around {answer['place']}"
     print_status(f"{region}, {answer['from']} to {answer['until']}")
+    rows = [*answer["now"], *answer["next"]]
+    if answer.get("basis") == "lattice":
+        staying = sorted(answer["now"], key=lambda row: -row["stays_s"])
+        rows = [*staying[:LATTICE_ROWS_SHOWN], *answer["next"][:LATTICE_ROWS_SHOWN]]
     print_table(
         ("SATELLITE", "ENTERS", "LEAVES", "STAYS", "NODE"),
         [
@@ -147,10 +157,13 @@ def _print_region(answer: dict[str, Any]) -> None:
                 format_duration(row["stays_s"]),
                 row.get("node"),
             )
-            for row in (*answer["now"], *answer["next"])
+            for row in rows
         ],
         "no satellite enters the region in that time",
     )
+    if len(rows) < len(answer["now"]) + len(answer["next"]):
+        counts = f"{len(answer['now']):,} satellites inside now, {len(answer['next']):,} passes"
+        print_line(f"{counts} to come; --json lists them all")
     current, *later = answer["nearest"]
     away = f", {format_ms(current['light_ms'])} away" if current["satellite"] else ""
     then = f"; from {later[0]['begin']}: {_nearest(later[0])}" if later else ""

@@ -141,8 +141,8 @@ Isl = Annotated[
     str | None,
     typer.Option(
         "--isl",
-        help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, or your "
-        "own as FILE.py:FUNCTION. Offline only. Default: depends on the constellation.",
+        help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, lattice, "
+        "or your own as FILE.py:FUNCTION. Offline only. Default: depends on the constellation.",
     ),
 ]
 Routing = Annotated[
@@ -199,6 +199,8 @@ def route(
     while all its links are up and it is at most --stay percent longer than the best path.
 
     Example: meshd route London Sydney --constellation starlink-1 --timeline 1h --plot rtt.png
+
+    Example: meshd route London Sydney --constellation spacex-odc --explain
 
     Example: meshd route Manila Dalian --constellation hypatia:kuiper_630 --timeline 200s --json
 
@@ -286,20 +288,22 @@ def _print_answer(answer: dict[str, Any], k: int) -> None:
     if "alternatives" in answer:
         print_alternatives(answer, k)
     if "explain" in answer:
-        _print_explanation(answer["explain"])
+        _print_explanation(answer["explain"], answer.get("basis") == "lattice")
 
 
 def _print_path(answer: dict[str, Any]) -> None:
     if not answer["path"]:
         print_status(answer["why"])
         return
+    is_lattice = answer.get("basis") == "lattice"
+    beyond = "more than an hour later" if is_lattice else "beyond the end of the plan"
     rows: list[tuple[str, object]] = [
         ("path", " > ".join(answer["path"])),
         ("hops", answer["hops"]),
         ("at", answer["at"]),
         ("one way", format_ms(answer["one_way_ms"])),
         ("round trip", format_ms(answer["rtt_ms"])),
-        ("holds until", answer["valid_until"] or "beyond the end of the plan"),
+        ("holds until", answer["valid_until"] or beyond),
     ]
     if "arrive" in answer:
         rows += [("arrives", answer["arrive"]), ("why", answer["why"])]
@@ -360,7 +364,7 @@ def print_alternatives(answer: dict[str, Any], k: int) -> None:
     )
 
 
-def _print_explanation(explanation: dict[str, Any]) -> None:
+def _print_explanation(explanation: dict[str, Any], is_lattice: bool) -> None:
     print_status("")
     print_table(
         ("FROM", "TO", "CONTACT", "REMAINS"),
@@ -382,6 +386,8 @@ def _print_explanation(explanation: dict[str, Any]) -> None:
         rows.append(("ends first", contact + reason))
     if (other := explanation["next_best"]) is not None:
         longer = f"{format_ms(other['longer_ms'])} longer"
+        if is_lattice and other["longer_ms"] < 0:
+            longer = f"{format_ms(-other['longer_ms'])} shorter, but {other['hops']} hops"
         rows.append(("next best", f"{longer}: {_short_path(other['names'])}"))
     for link in explanation["shortcuts"]:
         saving = f"{link['from']} - {link['to']} would save {format_ms(link['saves_ms'])}"
@@ -391,7 +397,11 @@ def _print_explanation(explanation: dict[str, Any]) -> None:
         for hop in explanation["rides"]
         if hop["wait_s"]
     ]
-    if explanation["rides"]:
+    if is_lattice:
+        cost = f"its length plus {explanation['hop_cost_km']:,.0f} km for each laser link"
+        rows.append(("cost of a path", cost))
+        rows.append(("searched", f"{explanation['settled']:,} satellites, without waiting"))
+    elif explanation["rides"]:
         rows.append(("waits", ", ".join(waits) or "none: every contact is open on arrival"))
     else:
         rows.append(("waits", "no path is predicted, even with waiting"))

@@ -323,6 +323,7 @@ def _preset(preset: Preset) -> dict[str, Any]:
                 "pattern": shell.pattern,
                 "phasing": shell.phasing,
                 "source": shell.source,
+                "relay": shell.relay,
             }
             for shell in preset.shells
         ],

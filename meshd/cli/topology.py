@@ -32,8 +32,8 @@ Policy = Annotated[
     typer.Option(
         "--policy",
         "--isl",
-        help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, or your "
-        "own as FILE.py:FUNCTION. Default: depends on the constellation.",
+        help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, lattice, "
+        "or your own as FILE.py:FUNCTION. Default: depends on the constellation.",
     ),
 ]
 Terminals = Annotated[
@@ -45,7 +45,7 @@ Ground = Annotated[
     typer.Option(
         "--ground",
         help="Satellites that a ground station links to: all (every one in view), highest (by "
-        "elevation) or longest (by time in view). Default: all.",
+        "elevation) or longest (by time in view). A lattice takes all or relays. Default: all.",
     ),
 ]
 Antennas = Annotated[
@@ -105,17 +105,21 @@ def topology(
 
     Example: meshd topology today.tle --against yesterday.tle
     """
-    from meshd.offline import OfflineSource, build_report  # imports NumPy, SciPy and Numba (1 s)
+    from meshd.offline import LatticeReport, OfflineSource, build_report  # imports NumPy and SciPy
 
     rules = {"isl": policy, "terminals": terminals, "ground": ground, "antennas": antennas}
     source = OfflineSource(constellation, files, link=link)
-    report = build_report(source, rules, start, duration, split_places(stations))
+    needs_plan = save is not None or against is not None
+    report = build_report(source, rules, start, duration, split_places(stations), needs_plan)
     for line in report.warnings:
         print_warning(line)
-    with working("measuring the mesh"):
-        answer = report.answer(against)
-    if save is not None:
-        report.save(save)
+    if isinstance(report, LatticeReport):
+        answer = report.answer()
+    else:
+        with working("measuring the mesh"):
+            answer = report.answer(against)
+        if save is not None:
+            report.save(save)
     if json:
         print_json(answer)
     else:
@@ -151,11 +155,25 @@ def _print_answer(answer: dict[str, Any]) -> None:
                 "acquisitions",
                 f"{answer['acquisitions_per_satellite_hour']:.3f} a satellite an hour",
             ),
-            ("contacts", f"{answer['contacts']}, {answer['plan_bytes']} bytes packed"),
+            *_contact_rows(answer),
             ("computed in", f"{answer['seconds']:.2f} s"),
             *([("changes", _changes(changes))] if changes else []),
         ]
     )
+
+
+def _contact_rows(answer: dict[str, Any]) -> list[tuple[str, object]]:
+    """Return the rows that count the contacts, and say which figures of a lattice are estimates."""
+    sampled = answer.get("sampled")
+    if sampled is None:
+        return [("contacts", f"{answer['contacts']}, {answer['plan_bytes']} bytes packed")]
+    if sampled["satellites"] == answer["satellites"]:
+        return [("contacts", answer["contacts"])]
+    connectivity = f"the component at {sampled['instants']} instants"
+    return [
+        ("contacts", f"about {answer['contacts']}"),
+        ("sampled", f"{connectivity}, the rest from {sampled['satellites']} satellites"),
+    ]
 
 
 def _changes(changes: dict[str, Any]) -> str:

@@ -265,7 +265,15 @@ def policy_with(sky: Sky, rules: Mapping[str, Any]) -> LinkPolicy:
         # A maximum ground range would override the elevation that the user asked for.
         default = replace(default, ground_range_max_km=None)
     policy = check_policy(replace(default, **given))
-    return check_lattice(sky, policy) if is_lattice else policy
+    if is_lattice:
+        return check_lattice(sky, policy)
+    if sky.n_satellites > FITTED_MAX and any(shell.relay for shell in sky.shells):
+        message = (
+            f"the link policy {policy.name} needs a contact plan, which is too large for "
+            f"{sky.n_satellites:,} satellites: use isl=lattice, or a constellation such as odc-10k"
+        )
+        raise InputError("bad-policy", message)
+    return policy
 
 
 def check_lattice(sky: Sky, policy: LinkPolicy) -> LinkPolicy:

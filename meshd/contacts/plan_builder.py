@@ -53,7 +53,7 @@ SELECTING = ("fitted", "nearest", "own")
 
 NO_PLAN = (
     "this needs a contact plan, and the link policy lattice makes none: use meshd route, links, "
-    "topology or region show, or a constellation such as odc-10k with its default policy"
+    "topology or region show, or a smaller constellation such as odc-10k without isl=lattice"
 )
 """The message with which everything that needs a contact plan refuses a lattice."""
 

@@ -10,9 +10,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from meshd.contacts.link_policy import LinkPolicy
-from meshd.lattice.kernels.orbits import TURN, LatticeTables, above_horizon
+from meshd.lattice.kernels.orbits import LatticeTables, above_horizon
+from meshd.lattice.rings import Rings
 from meshd.sky.stations import GroundStation, ecef_km, to_inertial, zenith
-from meshd.sky.timescale import EARTH_ROTATION_RAD_S, FloatArray, IntArray
+from meshd.sky.timescale import FloatArray, IntArray
 from meshd.sky.walker import WALKER_EPOCH, Shell
 from protocols.types import SECOND
 
@@ -74,16 +75,11 @@ class Horizon:
     tables: LatticeTables
     elevation: float
     """The minimum elevation in radians."""
-    rings: NDArray[np.void]
-    """The `SHELL` record of each ring of the shells."""
-    planes: IntArray
-    """The plane of each ring within its shell."""
+    rings: Rings
 
     @classmethod
     def of(cls, tables: LatticeTables, shells: Sequence[int], elevation_deg: float) -> Horizon:
-        records = tables.shells[list(shells)]
-        planes = np.concatenate([np.arange(count) for count in records["planes"]])
-        return cls(tables, math.radians(elevation_deg), records.repeat(records["planes"]), planes)
+        return cls(tables, math.radians(elevation_deg), Rings.of(tables, shells))
 
     def linked(
         self, station: GroundStation, satellites: IntArray, first: int, seconds: int
@@ -94,33 +90,13 @@ class Horizon:
         return above[:, :-1] & above[:, 1:]
 
     def candidates(self, station: GroundStation, first: int, seconds: int) -> IntArray:
-        """Return a sorted superset of the satellites in view within `seconds` from `first`.
-
-        The part of a ring that a station sees is one arc, so no satellite is looked at singly.
-        """
-        rings = self.rings
+        """Return a sorted superset of the satellites in view within `seconds` from `first`."""
         middle = first + seconds // 2
-        x, y, z = station_frames(station, middle, 1)[0, 0]
-        radius_km = math.sqrt(x * x + y * y + z * z)
-        elevation = self.elevation - ZENITH_TILT
-        reach = np.arccos(radius_km * math.cos(elevation) / rings["radius"]) - elevation
-        reach += (rings["phase_rate"] + 2 * EARTH_ROTATION_RAD_S) * (seconds // 2 + 1)
-        node = rings["node"] + rings["node_rate"] * middle
-        node += self.planes * rings["arc"] / rings["planes"]
-        along = (x * np.cos(node) + y * np.sin(node)) / radius_km
-        across = (y * np.cos(node) - x * np.sin(node)) * rings["cos_i"] + z * rings["sin_i"]
-        across /= radius_km
-        nearest = np.maximum(np.hypot(along, across), 1e-12)
-        half = np.arccos(np.clip(np.cos(np.minimum(reach, math.pi)) / nearest, -1.0, 1.0))
-        centre = np.arctan2(across, along) - rings["phase"] - rings["phase_rate"] * middle
-        centre -= self.planes * rings["lead"]
-        slots = rings["slots"]
-        lowest = np.ceil((centre - half) * slots / TURN).astype(np.int64)
-        counts = np.floor((centre + half) * slots / TURN).astype(np.int64) - lowest + 1
-        counts = np.minimum(counts, slots)
-        ring = np.repeat(np.arange(len(rings)), counts)
-        slot = np.arange(ring.size) + (lowest - np.cumsum(counts) + counts)[ring]
-        return np.sort((rings["first"] + self.planes * slots)[ring] + slot % slots[ring])
+        place = station_frames(station, middle, 1)[0, 0]
+        radius_km = float(np.linalg.norm(place))
+        reach = self.rings.reach(radius_km, self.elevation - ZENITH_TILT)
+        reach += self.rings.drift(seconds // 2 + 1)
+        return self.rings.sites(*self.rings.within(place / radius_km, reach, middle))
 
 
 def station_frames(station: GroundStation, first: int, seconds: int) -> FloatArray:

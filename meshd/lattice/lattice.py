@@ -121,15 +121,20 @@ class Lattice:
 
     # --- positions --------------------------------------------------------------------------------
 
-    def positions(self, sites: ArrayLike, at: Instant) -> FloatArray:
-        """Return the inertial positions of some sites in km, of shape (sites, 3)."""
+    def positions(self, sites: ArrayLike, at: Instant | IntArray) -> FloatArray:
+        """Return the inertial positions of some sites in km, of shape (sites, 3).
+
+        `at` is one instant for all sites, or an array with an instant for each.
+        """
         numbers = _checked(sites, self.n_sites)
+        instants = np.full(numbers.size, at, np.int64)
         grounded = numbers >= self.n_satellites
-        t = int(at - WALKER_EPOCH) / SECOND
-        positions = satellite_positions(self.tables, np.where(grounded, 0, numbers), t)
-        if grounded.any():
-            fixed = ecef_km([self.station_at(site) for site in numbers[grounded].tolist()])
-            positions[grounded] = to_inertial(fixed, np.array([at], np.int64))[0]
+        times = (instants - WALKER_EPOCH) / SECOND
+        positions = satellite_positions(self.tables, np.where(grounded, 0, numbers), times)
+        for station in np.unique(numbers[grounded]).tolist() if grounded.any() else ():
+            rows = numbers == station
+            fixed = ecef_km([self.station_at(station)])
+            positions[rows] = to_inertial(fixed, instants[rows])[:, 0]
         return positions
 
     def hop_lengths_km(self, path: Sequence[int], at: Instant) -> FloatArray:

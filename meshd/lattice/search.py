@@ -60,7 +60,7 @@ class LatticePath:
     settled: int
     """The number of satellites that the search settled: a deterministic measure of its work.
 
-    One takes a little under a microsecond.
+    Each takes about a microsecond.
     """
 
     @property
@@ -71,15 +71,16 @@ class LatticePath:
 class PathFinder:
     """Searches a lattice for paths, and owns the working memory of one search at a time.
 
-    The cost of a path is its length at the start of the current second, plus `HOP_KM` for each
+    The cost of a path is its length at the start of the current second, plus `hop_km` for each
     laser link. Ground stations are only ever the ends of a path. A result does not depend on
     earlier searches, so the nodes of a simulation may share a finder, but two threads may not.
     """
 
-    def __init__(self, lattice: Lattice) -> None:
+    def __init__(self, lattice: Lattice, hop_km: float = HOP_KM) -> None:
         self.lattice = lattice
+        self.hop_km = float(hop_km)
         self._memory = _allocate(lattice)
-        self._km_per_radian = _km_per_radian(lattice)
+        self._km_per_radian = _km_per_radian(lattice, self.hop_km)
 
     def find(
         self,
@@ -108,7 +109,7 @@ class PathFinder:
         satellites = [*reversed(self._half(meeting, 0)), *self._half(meeting, 1)[1:]]
         sites = tuple(dict.fromkeys((int(source), *satellites, int(target))))
         lengths_km = self.lattice.hop_lengths_km(sites, at)
-        until = self.lattice.path_until(sites, at, at + lookahead_ns)
+        until = self.lattice.path_until(sites, at, at + lookahead_ns) if lookahead_ns else at
         delay_ns = int(light_times_ns(lengths_km).sum())
         return LatticePath(sites, delay_ns, float(lengths_km.sum()), until, settled)
 
@@ -148,7 +149,7 @@ class PathFinder:
             np.concatenate(costs),
             avoided,
             alive,
-            HOP_KM,
+            self.hop_km,
             self._km_per_radian,
             -1 if settled_max is None else int(settled_max),
         )
@@ -194,7 +195,7 @@ def _allocate(lattice: Lattice) -> Memory:
     )
 
 
-def _km_per_radian(lattice: Lattice) -> float:
+def _km_per_radian(lattice: Lattice, hop_km: float) -> float:
     """Return the lowest cost of any link for the angle that it spans at the Earth's centre.
 
     No link costs less for its angle than the longest one would in the lowest shell.
@@ -202,4 +203,4 @@ def _km_per_radian(lattice: Lattice) -> float:
     highest = max(lattice.shells, key=lambda shell: shell.altitude_km)
     diameter_km = 2 * float(lattice.tables.shells["radius"].min())
     length_km = min(max(range_max_km(highest, highest, lattice.policy), 1.0), diameter_km)
-    return (length_km + HOP_KM) / (2 * math.asin(length_km / diameter_km))
+    return (length_km + hop_km) / (2 * math.asin(length_km / diameter_km))

@@ -114,13 +114,12 @@ def make_tables(shells: Sequence[Shell], policy: LinkPolicy) -> LatticeTables:
     for number, (shell, layout) in enumerate(zip(shells, layouts, strict=True)):
         records[number] = _shell_record(shell, first, layout, policy)
         first += shell.total
-    margin_km = RANGE_MARGIN_KM * max(1.0, policy.acquisition_ns / (15 * SECOND)) ** 2
     wire_records = np.zeros(len(wires), WIRE)
     wire_of = np.full((len(shells), len(WALKER), 2), -1, np.int64)
     for number, (a, class_a, b, class_b, aim) in enumerate(wires):
         assert wire_of[a, class_a, 0] == wire_of[b, class_b, 1] == -1
         wire_of[a, class_a, 0] = wire_of[b, class_b, 1] = number
-        range_km = max(0.0, range_max_km(shells[a], shells[b], policy) - margin_km)
+        range_km = max(0.0, range_max_km(shells[a], shells[b], policy) - range_margin_km(policy))
         angles = math.radians(aim.node_deg), math.radians(aim.lead_deg)
         wire_records[number] = (a, class_a, b, class_b, aim.twist, *angles, range_km)
     slew_max = SLEW_MARGIN * _slew_max_rad_s(policy)
@@ -133,6 +132,11 @@ def range_max_km(a: Shell, b: Shell, policy: LinkPolicy) -> float:
     squares = [(EARTH_RADIUS_KM + shell.altitude_km) ** 2 - grazing_km**2 for shell in (a, b)]
     clear_km = sum(map(math.sqrt, squares)) if min(squares) > 0 else 0.0
     return clear_km if policy.isl_range_max_km is None else min(clear_km, policy.isl_range_max_km)
+
+
+def range_margin_km(policy: LinkPolicy) -> float:
+    """Return by how much a link must stay within its range by the straight-line approximation."""
+    return RANGE_MARGIN_KM * max(1.0, policy.acquisition_ns / (15 * SECOND)) ** 2
 
 
 def _slew_max_rad_s(policy: LinkPolicy) -> float:

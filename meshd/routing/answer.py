@@ -18,12 +18,13 @@ import numpy as np
 from meshd.contacts.link_policy import LinkPolicy
 from meshd.contacts.plan import SPAN_MAX_NS, ContactPlan
 from meshd.contacts.plan_builder import build_plan
+from meshd.lattice import Lattice
 from meshd.routing.earliest_arrival import ArrivalHop, earliest_arrival
 from meshd.routing.shortest_path import DELAY, Objective, snapshot_route
-from meshd.routing.timeline import valid_until
+from meshd.routing.timeline import positions_of, valid_until
 from meshd.sky.sky import Sky
 from meshd.sky.stations import EARTH_MEAN_RADIUS_KM
-from meshd.sky.timescale import DAY, format_time, parse_duration
+from meshd.sky.timescale import DAY, FloatArray, format_time, parse_duration
 from protocols.errors import InputError
 from protocols.types import (
     HOUR,
@@ -44,6 +45,12 @@ LINKS_NS = 20 * MINUTE
 
 CHUNK_SITE_HOURS = 40_000
 """Size, in sites times hours, of each plan that `predict_links` builds: about 400 MB."""
+
+LATTICE_CONTACTS_MAX = 300_000
+"""Maximum number of contacts of one site that a query of a lattice lists."""
+
+_PASS_NS = 4 * MINUTE
+"""Typical duration of a ground contact, from which the length of a list is estimated."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -188,9 +195,14 @@ def great_circle_rtt_ms(plan: ContactPlan, source: int, target: int, at: Instant
     The distance is measured on the Earth's surface, between the points below the sites. The result
     is NaN if the plan has no positions.
     """
-    if plan.trajectory is None:
+    return ground_rtt_ms(positions_of(plan, (source, target), at))
+
+
+def ground_rtt_ms(positions: FloatArray | None) -> float:
+    """Return the round-trip time of light between the points below two positions, else NaN."""
+    if positions is None:
         return math.nan
-    a, b = (np.array(plan.trajectory.position_km(site, at)) for site in (source, target))
+    a, b = positions
     cosine = float(np.dot(a, b) / (np.linalg.norm(a) * np.linalg.norm(b)))
     angle = math.acos(max(-1.0, min(1.0, cosine)))
     return 2 * angle * EARTH_MEAN_RADIUS_KM / SPEED_OF_LIGHT_KM_S * 1e3
@@ -332,6 +344,42 @@ def predict_links(
                 ending[row.a, row.b, row.finish] = place
         advance((window[1] - start) / (end - start))
     return rows
+
+
+def lattice_links(lattice: Lattice, site: int, start: Instant, end: Instant) -> list[LinkAnswer]:
+    """List the contacts of one site of a lattice in [start, end), sorted by start time.
+
+    Raises:
+        InputError: "bad-duration" if there would be more than about `LATTICE_CONTACTS_MAX`.
+    """
+    if lattice.is_station(site):
+        instants = range(start, end, (end - start) // 48 + 1)
+        in_view = np.mean([lattice.access_satellites(site, at).size for at in instants])
+        if in_view * (end - start) > LATTICE_CONTACTS_MAX * _PASS_NS:
+            minutes = int(0.7 * LATTICE_CONTACTS_MAX * _PASS_NS / in_view / MINUTE)
+            message = (
+                f"{lattice.name_of(site)} has about {in_view:,.0f} links at a time, and at most "
+                f"{LATTICE_CONTACTS_MAX:,} contacts can be listed: try --for {minutes}m"
+            )
+            raise InputError("bad-duration", message)
+    contacts = lattice.contacts_of(site, start, end)
+    peers = np.repeat([contact.peer for contact in contacts], 2)
+    edges = np.array([(contact.begin, contact.finish) for contact in contacts], np.int64).ravel()
+    offsets = lattice.positions(peers, edges) - lattice.positions(np.full(peers.size, site), edges)
+    ranges_km = np.linalg.norm(offsets, axis=1).reshape(-1, 2).tolist()
+    return [
+        LinkAnswer(
+            a=lattice.name_of(min(site, contact.peer)),
+            b=lattice.name_of(max(site, contact.peer)),
+            begin=format_time(contact.begin),
+            finish=format_time(contact.finish),
+            duration_s=(contact.finish - contact.begin) / SECOND,
+            range_begin_km=begin_km,
+            range_finish_km=finish_km,
+            rate_bps=contact.rate_bps,
+        )
+        for contact, (begin_km, finish_km) in zip(contacts, ranges_km, strict=True)
+    ]
 
 
 def _joined(first: LinkAnswer, then: LinkAnswer) -> LinkAnswer:

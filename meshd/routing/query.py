@@ -20,7 +20,7 @@ import numpy as np
 from meshd.contacts.plan import SPAN_MAX_NS, ContactPlan
 from meshd.routing.answer import (
     ROUTE_WINDOW_NS,
-    great_circle_rtt_ms,
+    ground_rtt_ms,
     rounded,
     route_answer,
     route_json,
@@ -48,11 +48,11 @@ from meshd.routing.shortest_path import (
 )
 from meshd.routing.sticky_path import STRETCH_MAX, stickiness_cost, sticky_timeline
 from meshd.routing.timeline import (
+    PathHistory,
     PathInterval,
     Progress,
     Timeline,
     check_step,
-    path_light_ns,
     samples_of,
     timeline_of,
 )
@@ -233,9 +233,9 @@ class TimelineAnswer(NamedTuple):
     """The result of a timeline query, as JSON and as the timelines behind it."""
 
     answer: dict[str, Any]
-    shown: Timeline
+    shown: PathHistory
     """The timeline that `answer` lists."""
-    best: Timeline | None
+    best: PathHistory | None
     """The lowest-delay timeline, for comparison with a `stable` one. None for other queries."""
 
 
@@ -281,17 +281,23 @@ def answer_timeline(
 def _timeline_json(
     timeline: Timeline, geometry_at: LinkGeometrySource, step: Duration | None, otherwise: str
 ) -> dict[str, Any]:
+    """Convert a timeline to JSON. `otherwise` explains a change that no contact caused."""
+    reasons = explain_changes(timeline, geometry_at, step or 1, otherwise)
+    return timeline_json(timeline, reasons, timeline.objective.name, step)
+
+
+def timeline_json(
+    timeline: PathHistory, reasons: list[str], by: str, step: Duration | None
+) -> dict[str, Any]:
     """Convert a timeline to JSON, with the reason for each change and round-trip statistics.
 
     Args:
+        by: The name of the cost that the paths minimise.
         step: The interval at which the timeline was sampled, or None if it is exact.
-        otherwise: The reason to give for a change at which no contact began or ended.
     """
     samples = samples_of(timeline, step)
-    plan = timeline.plan
     start = timeline.start
-    reasons = explain_changes(timeline, geometry_at, step or 1, otherwise)
-    great_circle_ms = great_circle_rtt_ms(plan, timeline.source, timeline.target, start)
+    great_circle_ms = ground_rtt_ms(timeline.end_positions())
     unreachable = [interval for interval in timeline.intervals if not interval.path]
     hops = [len(interval.path) - 1 for interval in timeline.intervals if interval.path]
     pairs = zip(timeline.intervals, reasons, strict=True)
@@ -301,11 +307,11 @@ def _timeline_json(
     rtts = [ms for ms in (*ends, samples.least_ms, samples.most_ms) if ms is not None]
     return {
         "basis": "plan",
-        "from": plan.names[timeline.source],
-        "to": plan.names[timeline.target],
+        "from": timeline.names[timeline.source],
+        "to": timeline.names[timeline.target],
         "at": format_time(start),
         "until": format_time(timeline.end),
-        "by": timeline.objective.name,
+        "by": by,
         "step_s": None if step is None else step / SECOND,
         "path_changes": len(timeline.intervals) - 1,
         "changes": rows,
@@ -324,10 +330,10 @@ def _timeline_json(
     }
 
 
-def samples_json(timeline: Timeline, step: Duration) -> Iterator[dict[str, Any]]:
+def samples_json(timeline: PathHistory, step: Duration) -> Iterator[dict[str, Any]]:
     """Yield the path and its round-trip time at every `step` of a timeline, as JSON objects."""
     samples = samples_of(timeline, step)
-    names = timeline.plan.names
+    names = timeline.names
     for at, rtt_ns in zip(samples.instants.tolist(), samples.rtt_ns.tolist(), strict=True):
         path = timeline.at(at).path
         yield {
@@ -339,22 +345,21 @@ def samples_json(timeline: Timeline, step: Duration) -> Iterator[dict[str, Any]]
 
 
 def _change_json(
-    timeline: Timeline, interval: PathInterval, why: str, step: Duration
+    timeline: PathHistory, interval: PathInterval, why: str, step: Duration
 ) -> dict[str, Any]:
     """Convert one interval to JSON, with the round-trip times at its first and last step."""
-    plan = timeline.plan
     begin = interval.begin
     rtts: list[float | None] = [None, None]
     if interval.path:
         last = interval.finish - 1 - (interval.finish - 1 - begin) % step
-        light_ns = path_light_ns(plan, interval.path, np.array([begin, last]))
+        light_ns = timeline.light_ns(interval.path, np.array([begin, last]))
         rtts = [rounded(2 * float(one_way) / MILLISECOND) for one_way in light_ns]
     return {
         "at_s": _seconds(begin - timeline.start),
         "at": format_time(begin),
         "for_s": _seconds(interval.finish - begin),
         "path": list(interval.path),
-        "names": [plan.names[site] for site in interval.path],
+        "names": [timeline.names[site] for site in interval.path],
         "hops": max(0, len(interval.path) - 1),
         "rtt_ms": rtts[0],
         "rtt_end_ms": rtts[1],

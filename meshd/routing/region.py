@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Annotated, Any, TypeAlias
 
 import msgspec
@@ -23,6 +24,8 @@ from meshd.contacts.coverage import (
 from meshd.contacts.link_policy import LinkPolicy
 from meshd.contacts.plan import SPAN_MAX_NS
 from meshd.contacts.trajectory import Trajectory, make_trajectory
+from meshd.lattice import Lattice
+from meshd.lattice.coverage import NearestSeconds, region_passes
 from meshd.sky.places import point_of
 from meshd.sky.sky import Sky
 from meshd.sky.timescale import DAY, format_time, parse_duration
@@ -102,21 +105,20 @@ def region_coverage(sky: Sky, policy: LinkPolicy, query: RegionQuery, now: Insta
     The list "nearest" tells a client on the ground which satellite to link to, and when. While no
     satellite is over the region, it names one outside the region that the link policy allows a
     station at the centre to use.
+
+    Raises:
+        InputError: "bad-region" or "bad-duration" if the query is invalid, or if it would list more
+            passes of a lattice than the limits in `meshd.lattice.coverage`.
     """
     region = query.region(now)
     end = now + query.length()
-    trajectory = make_trajectory(sky, now, end)
-
-    def passes(times: CoverageTimes) -> list[CoverageInterval]:
-        return [
-            stay
-            for stay in times.stays()
-            if stay.site < sky.n_satellites and stay.begin < end and stay.finish > now
-        ]
-
-    stays = passes(coverage_along(trajectory, region))
-    in_sight = passes(visible_from_centre(trajectory, region, policy))
+    if policy.isl == "lattice":
+        stays, seconds = region_passes(Lattice.from_sky(sky, policy), region, now, end)
+        nearest = _nearest_intervals(seconds, (now, end))
+    else:
+        stays, nearest = _passes_along_trajectory(sky, policy, region, (now, end))
     return {
+        **({"basis": "lattice"} if policy.isl == "lattice" else {}),
         "place": query.place,
         "latitude_deg": region.latitude_deg,
         "longitude_deg": region.longitude_deg,
@@ -134,9 +136,27 @@ def region_coverage(sky: Sky, policy: LinkPolicy, query: RegionQuery, now: Insta
                 "range_km": None if near.site is None else round(near.range_km, 3),
                 "light_ms": None if near.site is None else light_time(near.range_km) / MILLISECOND,
             }
-            for near in nearest_sites(trajectory, region, (stays, in_sight), (now, end))
+            for near in nearest
         ],
     }
+
+
+def _passes_along_trajectory(
+    sky: Sky, policy: LinkPolicy, region: RegionSpec, span: tuple[Instant, Instant]
+) -> tuple[list[CoverageInterval], list[NearestSite]]:
+    """Propagate every satellite, and return the passes over a region and the nearest satellites."""
+    trajectory = make_trajectory(sky, *span)
+
+    def passes(times: CoverageTimes) -> list[CoverageInterval]:
+        return [
+            stay
+            for stay in times.stays()
+            if stay.site < sky.n_satellites and stay.begin < span[1] and stay.finish > span[0]
+        ]
+
+    stays = passes(coverage_along(trajectory, region))
+    in_sight = passes(visible_from_centre(trajectory, region, policy))
+    return stays, nearest_sites(trajectory, region, (stays, in_sight), span)
 
 
 def nearest_sites(
@@ -168,6 +188,13 @@ def nearest_sites(
             best_km[rows[nearer]] = range_km[nearer]
             nearest[rows[nearer]] = site
         inside |= (nearest >= 0) & (stays is choices[0])
+    return _nearest_intervals(NearestSeconds(nearest, inside, best_km), span)
+
+
+def _nearest_intervals(seconds: NearestSeconds, span: tuple[Instant, Instant]) -> list[NearestSite]:
+    """Join the consecutive seconds of a span that have the same nearest satellite."""
+    nearest, inside, best_km = seconds
+    instants = np.arange(*span, SECOND)
     edges = np.flatnonzero(np.diff(2 * nearest + inside, prepend=-3))
     ends = [*instants[edges[1:]].tolist(), span[1]]
     return [
@@ -182,13 +209,19 @@ def nearest_sites(
     ]
 
 
+@lru_cache(maxsize=4_096)
+def _time_text(at: Instant) -> str:
+    """Format an instant. The many passes of a lattice share a few thousand whole seconds."""
+    return format_time(at)
+
+
 def _stay(sky: Sky, stay: CoverageInterval, span: tuple[Instant, Instant]) -> Json:
     """Convert one pass over a region to JSON. A "begin" or "finish" outside `span` is None."""
     begin = max(stay.begin, span[0])
     finish = min(stay.finish, span[1])
     return {
         "satellite": sky.names[stay.site],
-        "begin": None if begin > stay.begin else format_time(begin),
-        "finish": None if finish < stay.finish else format_time(finish),
+        "begin": None if begin > stay.begin else _time_text(begin),
+        "finish": None if finish < stay.finish else _time_text(finish),
         "stays_s": (finish - begin) / SECOND,
     }

@@ -18,6 +18,7 @@ from meshd.contacts.trajectory import IntArray
 from meshd.routing.shortest_path import DELAY, Objective, SnapshotRoute, snapshot_route
 from meshd.routing.timeline import (
     Path,
+    PathHistory,
     PathInterval,
     RttSamples,
     Timeline,
@@ -59,8 +60,7 @@ def sticky_timeline(best: Timeline, stay: float = STRETCH_MAX) -> Timeline:
     Raises:
         InputError: "bad-stay" if `stay` is not between 0 and 10.
     """
-    if not 0 <= stay <= 10:
-        raise InputError("bad-stay", f"--stay must be between 0 and 1000%, not {stay:%}")
+    check_stay(stay)
     samples = samples_of(best)
     now = best.start
     intervals = list[PathInterval]()
@@ -75,7 +75,13 @@ def sticky_timeline(best: Timeline, stay: float = STRETCH_MAX) -> Timeline:
     )
 
 
-def stickiness_cost(sticky: Timeline, best: Timeline) -> StickinessCost:
+def check_stay(stay: float) -> None:
+    """Raise InputError "bad-stay" unless a sticky path's allowed excess is between 0 and 10."""
+    if not 0 <= stay <= 10:
+        raise InputError("bad-stay", f"--stay must be between 0 and 1000%, not {stay:%}")
+
+
+def stickiness_cost(sticky: PathHistory, best: PathHistory) -> StickinessCost:
     """Compare the path changes and round-trip times of a sticky timeline with the best one."""
     extra = samples_of(sticky).rtt_ns - samples_of(best).rtt_ns
     extra = extra[~np.isnan(extra)] / MILLISECOND

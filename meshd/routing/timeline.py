@@ -16,6 +16,7 @@ therefore cause no extra work.
 from __future__ import annotations
 
 import math
+from abc import ABC, abstractmethod
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
@@ -84,17 +85,28 @@ class PathInterval:
     path: Path
 
 
-@dataclass(frozen=True)
-class Timeline:
-    """The best path between two sites at every instant of [start, end), as consecutive
-    intervals.
+class PathHistory(ABC):
+    """The path between two sites at every instant of [start, end), as consecutive intervals.
+
+    This is all that statistics and plots need, whether the paths come from a plan or a lattice.
     """
 
-    plan: ContactPlan
     source: int
     target: int
-    objective: Objective
     intervals: tuple[PathInterval, ...]
+
+    @property
+    @abstractmethod
+    def names(self) -> Sequence[str]:
+        """The names of all sites."""
+
+    @abstractmethod
+    def light_ns(self, path: Path, instants: IntArray) -> FloatArray:
+        """Return a path's one-way light time at each instant, whether or not its links are open."""
+
+    @abstractmethod
+    def end_positions(self) -> FloatArray | None:
+        """Return the positions of the source and the target at the start, if they are known."""
 
     @property
     def start(self) -> Instant:
@@ -111,6 +123,27 @@ class Timeline:
     def at(self, instant: Instant) -> PathInterval:
         """Return the interval that contains `instant`, which must lie in [start, end)."""
         return self.intervals[bisect_right(self._begins, instant) - 1]
+
+
+@dataclass(frozen=True)
+class Timeline(PathHistory):
+    """The best path between two sites of a contact plan at every instant of a period."""
+
+    plan: ContactPlan
+    source: int
+    target: int
+    objective: Objective
+    intervals: tuple[PathInterval, ...]
+
+    @property
+    def names(self) -> Sequence[str]:
+        return self.plan.names
+
+    def light_ns(self, path: Path, instants: IntArray) -> FloatArray:
+        return path_light_ns(self.plan, path, instants)
+
+    def end_positions(self) -> FloatArray | None:
+        return positions_of(self.plan, (self.source, self.target), self.start)
 
     def on_grid(self, step: Duration) -> Timeline:
         """Return the timeline as sampled every `step`, with each path held until the next sample.
@@ -261,7 +294,7 @@ class RttSamples:
         return float(statistic(known)) / MILLISECOND if known.size else None
 
 
-def sample_step(timeline: Timeline) -> Duration:
+def sample_step(timeline: PathHistory) -> Duration:
     """Return the default sampling interval for a timeline.
 
     It is `SAMPLE_NS`, or a multiple of it for timelines of more than about two days.
@@ -269,7 +302,7 @@ def sample_step(timeline: Timeline) -> Duration:
     return SAMPLE_NS * (1 + (timeline.end - timeline.start) // (SAMPLE_NS * STEPS_MAX))
 
 
-def samples_of(timeline: Timeline, step: Duration | None = None) -> RttSamples:
+def samples_of(timeline: PathHistory, step: Duration | None = None) -> RttSamples:
     """Sample a timeline's round-trip time and hop count every `step`, from its start.
 
     Raises:
@@ -283,9 +316,16 @@ def samples_of(timeline: Timeline, step: Duration | None = None) -> RttSamples:
     for interval in timeline.intervals:
         first, last = np.searchsorted(instants, (interval.begin, interval.finish))
         if interval.path and first < last:
-            rtt[first:last] = 2 * path_light_ns(timeline.plan, interval.path, instants[first:last])
+            rtt[first:last] = 2 * timeline.light_ns(interval.path, instants[first:last])
             hops[first:last] = len(interval.path) - 1
     return RttSamples(instants, rtt, hops)
+
+
+def positions_of(plan: ContactPlan, sites: Iterable[int], at: Instant) -> FloatArray | None:
+    """Return the positions of some sites in km, or None if the plan has no positions."""
+    if plan.trajectory is None:
+        return None
+    return np.array([plan.trajectory.position_km(site, at) for site in sites])
 
 
 def path_light_ns(plan: ContactPlan, path: Path, instants: IntArray) -> FloatArray:

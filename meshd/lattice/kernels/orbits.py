@@ -117,11 +117,11 @@ def state(tables: LatticeTables, place: Place, t: float) -> tuple[Vector, Vector
 
 
 @kernel
-def satellite_positions(tables: LatticeTables, sites: IntArray, t: float) -> FloatArray:
-    """Return the inertial positions of some satellites, of shape (sites, 3)."""
+def satellite_positions(tables: LatticeTables, sites: IntArray, times: FloatArray) -> FloatArray:
+    """Return the inertial position of each satellite at its own time, of shape (sites, 3)."""
     positions = np.empty((len(sites), 3))
     for row in range(len(sites)):
-        position = state(tables, locate(tables, sites[row]), t)[0]
+        position = state(tables, locate(tables, sites[row]), times[row])[0]
         for axis in range(3):
             positions[row, axis] = position[axis]
     return positions

@@ -30,7 +30,7 @@ from meshd.sky.timescale import FloatArray, IntArray
 LABEL = np.dtype(
     [
         ("cost", np.float64, 2),
-        ("bound", np.float32, 2),
+        ("bound", np.float64, 2),
         ("parent", np.int32, 2),
         ("site", np.int32),
         ("done", np.uint8, 2),
@@ -135,7 +135,7 @@ def relax(memory: Memory, side: int, index: int, cost: float, parent: int) -> fl
     if cost < label["cost"][side]:
         label["cost"][side] = cost
         label["parent"][side] = parent
-        potential = (float(label["bound"][side]) - float(label["bound"][1 - side])) / 2
+        potential = (label["bound"][side] - label["bound"][1 - side]) / 2
         heap = memory.backward if side else memory.forward
         key = int((cost + potential) * KEYS_PER_KM)
         memory.counts[side] = push(heap, memory.counts[side], key, index)
