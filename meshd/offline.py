@@ -12,7 +12,7 @@ from dataclasses import asdict, dataclass, field, replace
 from functools import cache, partial
 from pathlib import Path
 from statistics import median
-from typing import Any, NamedTuple, TypeAlias
+from typing import TYPE_CHECKING, Any, NamedTuple, TypeAlias
 
 from meshd.adapters.atomic_file import write_atomically
 from meshd.adapters.clock import MissionClock
@@ -27,12 +27,10 @@ from meshd.contacts.plan_builder import check_plannable
 from meshd.contacts.plan_diff import diff_plans
 from meshd.contacts.plan_file import NAME, decode_plan, encode_plan
 from meshd.contacts.shell_detection import CatalogStructure, FittedShell, structure_of
-from meshd.contacts.topology_metrics import topology_metrics
 from meshd.intake.places import name_of_place
 from meshd.interchange.ion import ImportedPlan, read_ion
 from meshd.jobfiles.content import Content
 from meshd.lattice import Lattice
-from meshd.lattice.metrics import LatticeMetrics, lattice_metrics
 from meshd.routing.answer import lattice_links, link_json, links_span, plan_links, predict_links
 from meshd.routing.explain import LinkGeometrySource
 from meshd.routing.lattice_query import (
@@ -52,6 +50,10 @@ from meshd.sky.staleness import ages
 from meshd.sky.timescale import DAY
 from protocols.errors import InputError, MeshError
 from protocols.types import HOUR, MINUTE, SECOND, Duration, Instant
+
+# The topology metrics are imported lazily, because SciPy would add a quarter to a route's time.
+if TYPE_CHECKING:
+    from meshd.lattice.metrics import LatticeMetrics
 
 
 @dataclass(frozen=True, slots=True)
@@ -472,6 +474,8 @@ class TopologyReport:
             against: A saved plan or other orbital elements to compare with, or None. If given, the
                 result also counts the contacts that disappeared, appeared or moved.
         """
+        from meshd.contacts.topology_metrics import topology_metrics
+
         plan = self.plan
         structure = self.structure
         answer: dict[str, Any] = {
@@ -565,6 +569,8 @@ class LatticeReport:
 def _lattice_report(
     lattice: Lattice, span: tuple[Instant, Instant], warnings: list[str]
 ) -> LatticeReport:
+    from meshd.lattice.metrics import lattice_metrics
+
     clock = MissionClock()
     with working("measuring the mesh") as advance:
         measured = lattice_metrics(lattice, *span, advance)

@@ -1,6 +1,7 @@
 """Compiles the Numba kernels ahead of their first use, so that compilation delays no timer.
 
-The installation does this by running `python -m meshd.adapters.compiler`.
+The installation does this by running `python -m meshd.adapters.compiler`. With `--lattice`, that
+also compiles the kernels of the link policy `lattice`.
 """
 
 from __future__ import annotations
@@ -113,7 +114,11 @@ def _write(line: str) -> None:
 
 
 if __name__ == "__main__":
+    if sys.argv[1:] not in ([], ["--lattice"]):
+        sys.exit("usage: python -m meshd.adapters.compiler [--lattice]")
     try:
         compile_kernels(_write)
+        if sys.argv[1:]:
+            compile_lattice_kernels(_write)
     except KeyboardInterrupt:
         sys.exit(130)

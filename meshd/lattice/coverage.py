@@ -94,17 +94,11 @@ class _Survey:
             raise InputError("bad-duration", f"a lattice lists passes for at most {limit} at once")
         instants = np.linspace(0, end - start, 13).astype(np.int64) + start
         now = [self._overhead(at) for at in instants.tolist()]
-        if (most := max(sites.size for sites in now)) > OVERHEAD_MAX:
-            message = (
-                f"{most:,} satellites are over that region at once, and at most {OVERHEAD_MAX:,} "
-                "can be listed: give a smaller --radius-km"
-            )
-            raise InputError("bad-region", message)
         later = [self._overhead(at + 10 * SECOND) for at in instants.tolist()]
         entering = np.mean([np.setdiff1d(b, a).size for a, b in zip(now, later, strict=True)])
         per_ns = float(entering) / (10 * SECOND)
         if now[0].size + per_ns * (end - start) > PASSES_MAX:
-            minutes = max(1, int(0.7 * (PASSES_MAX - most) / per_ns / MINUTE))
+            minutes = max(1, int(0.7 * (PASSES_MAX - now[0].size) / per_ns / MINUTE))
             message = (
                 f"about {per_ns * (end - start):,.0f} satellites pass over that region in that "
                 f"time, and at most {PASSES_MAX:,} can be listed: try --for {minutes}m"
@@ -112,9 +106,17 @@ class _Survey:
             raise InputError("bad-duration", message)
 
     def _overhead(self, at: Instant) -> IntArray:
+        """Return the satellites over the region, or raise InputError if there are too many."""
         centre = region_centre(self._region, np.array([at]))[0]
         reach = np.full(self._all.planes.size, self._angle)
-        return self._all.sites(*self._all.within(centre, reach, (at - WALKER_EPOCH) / SECOND))
+        sites = self._all.sites(*self._all.within(centre, reach, (at - WALKER_EPOCH) / SECOND))
+        if sites.size > OVERHEAD_MAX:
+            message = (
+                f"{sites.size:,} satellites are over that region at once, and at most "
+                f"{OVERHEAD_MAX:,} can be listed: give a smaller --radius-km"
+            )
+            raise InputError("bad-region", message)
+        return sites
 
     def step(self, instants: IntArray) -> tuple[IntArray, NDArray[np.bool_], NearestSeconds]:
         """Return nearby satellites, whether each is inside at each instant, and the nearest."""

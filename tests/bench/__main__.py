@@ -16,6 +16,7 @@ from tests.bench import (
     dashboard,
     full,
     kernel,
+    million,
     moving_clients,
     overhead,
     placement,
@@ -57,10 +58,11 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "serving": serving.show,
     "clients": moving_clients.show,
     "dashboard": dashboard.show,
+    "million": million.show,
 }
 """The function that measures and prints each subject, in the order in which subjects run."""
 
-SLOW = ("large", "full", "serving", "clients", "dashboard")
+SLOW = ("large", "full", "serving", "clients", "dashboard", "million")
 """Subjects that run only when named, because they need minutes, gigabytes or a browser."""
 
 

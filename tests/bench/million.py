@@ -1,0 +1,221 @@
+"""Measures meshd on the million satellites of `spacex-odc`, beside SciPy and rustworkx.
+
+Each part runs in a process of its own, whose peak resident memory the operating system reports. A
+function in `PARTS` returns some rows of the table.
+"""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from itertools import combinations
+from statistics import median
+from typing import Any, NamedTuple
+
+import numpy as np
+from rich.console import Console
+from rich.table import Table
+
+from meshd.adapters.compiler import compile_lattice_kernels
+from meshd.contacts import policy_for
+from meshd.lattice import Lattice, PathFinder
+from meshd.routing.answer import ground_rtt_ms
+from meshd.sky import WALKER_EPOCH, sky_from_preset
+from meshd.sky.hypatia_presets import hypatia_stations
+from meshd.sky.timescale import DAY
+from protocols.types import MILLISECOND
+from tests.bench.measure import ROOT
+from tests.bench.measure import show as duration
+
+START = WALKER_EPOCH + 365 * DAY
+"""The instant of the whole graph, and the start of the year over which other paths are drawn."""
+
+PAIRS = 1_000
+"""Number of random pairs of each kind that has a satellite at an end."""
+
+LAUNCHER = """
+import os, subprocess, sys, time
+began = time.perf_counter()
+_, status, usage = os.wait4(subprocess.Popen(sys.argv[1:]).pid, 0)
+print(time.perf_counter() - began, usage.ru_maxrss)
+sys.exit(os.waitstatus_to_exitcode(status))
+"""
+"""A program that runs a command, and then prints its duration and its peak memory.
+
+Linux counts a parent's memory toward the peak of its child, so the parent has to be small.
+"""
+
+
+class GoalRow(NamedTuple):
+    """One row of the table: what was measured, its goal, and the result."""
+
+    what: str
+    goal: str
+    measured: str
+
+
+class Measured(NamedTuple):
+    """The JSON output, wall-clock time and peak resident memory of a process."""
+
+    output: Any
+    seconds: float
+    peak_mb: float
+
+
+def measure_process(*arguments: str) -> Measured:
+    """Run Python with some arguments, and measure that process. It must print JSON."""
+    command = [sys.executable, "-c", LAUNCHER, sys.executable, *arguments]
+    process = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert process.returncode == 0, f"{' '.join(arguments)} failed: {process.stderr[-2_000:]}"
+    output, _, usage = process.stdout.rstrip().rpartition("\n")
+    seconds, peak = map(float, usage.split())
+    return Measured(
+        json.loads(output), seconds, peak / (1e6 if sys.platform == "darwin" else 976.6)
+    )
+
+
+def command_rows() -> Iterator[GoalRow]:
+    """Run `meshd route London Sydney` at five times of a day."""
+    route = ("route", "London", "Sydney", "--constellation", "spacex-odc", "--json")
+    runs = [
+        measure_process("-m", "meshd.cli", *route, "--at", f"2027-01-01T{hour:02}:00:00Z")
+        for hour in range(0, 24, 5)
+    ]
+    seconds = median(run.seconds for run in runs)
+    peak_mb = max(run.peak_mb for run in runs)
+    hops = median(run.output["hops"] for run in runs)
+    delay_ms = median(run.output["one_way_ms"] for run in runs)
+    yield GoalRow("meshd route London Sydney", "3 s, 300 MB", f"{seconds:.2f} s, {peak_mb:.0f} MB")
+    yield GoalRow("its path", "about 11 hops, 64 ms", f"{hops} hops, {delay_ms:.1f} ms")
+
+
+def path_rows() -> Iterator[GoalRow]:
+    """Search paths between cities and satellites, each at its own instant within a year."""
+    run = measure_process("-m", "tests.bench.million", "paths")
+    goals = {"cities": "1.25, at most 25 hops", "satellites": "1.35"}
+    for kind, found in run.output.items():
+        measured = f"{found['stretch']:.3f}, at most {found['hops']} hops"
+        lost = f"; {found['lost']} without a path" if found["lost"] else ""
+        what = f"median stretch: {kind} ({found['pairs']:,} pairs)"
+        yield GoalRow(what, goals.get(kind, ""), measured + lost)
+    for kind, found in run.output.items():
+        times = " / ".join(map(duration, found["cpu_s"]))
+        yield GoalRow(f"a new path, p50 / p99: {kind}", "10 ms / toward 50 ms", times)
+    yield GoalRow("the process of all these searches", "", f"{run.peak_mb:.0f} MB")
+
+
+def baseline_rows() -> Iterator[GoalRow]:
+    """Check paths against Dijkstra's algorithm on the whole graph, and time two libraries."""
+    for library, search in (("scipy", "one source"), ("rustworkx", "one pair")):
+        run = measure_process("-m", "tests.bench.million", library)
+        found = run.output
+        equal = f"{found['equal']:,} of {found['paths']:,}"
+        yield GoalRow(f"paths that cost what {library} finds", "all", equal)
+        times = f"{duration(found['build_s'])} + {duration(found['search_s'])}"
+        what = f"{library}: build the graph + Dijkstra for {search}"
+        yield GoalRow(what, "", f"{times}, {run.peak_mb:.0f} MB")
+
+
+PARTS: tuple[Callable[[], Iterator[GoalRow]], ...] = (command_rows, path_rows, baseline_rows)
+"""The functions that measure the rows of the table, in order."""
+
+
+def show(console: Console) -> None:
+    """Measure all parts and print one table."""
+    compile_lattice_kernels(lambda line: None)
+    table = Table("on spacex-odc", "goal", "measured", box=None)
+    for part in PARTS:
+        for row in part():
+            table.add_row(*row)
+    console.print(table)
+
+
+# --- what the measured processes do ---------------------------------------------------------------
+
+
+def _filed() -> PathFinder:
+    """Return a path finder for the preset with Hypatia's 100 cities, with its kernels loaded."""
+    compile_lattice_kernels(lambda line: None)
+    sky = sky_from_preset("spacex-odc", hypatia_stations())
+    return PathFinder(Lattice.from_sky(sky, policy_for(sky)))
+
+
+def _paths() -> dict[str, Any]:
+    finder = _filed()
+    lattice = finder.lattice
+    rng = np.random.default_rng(1)
+    cities = range(lattice.n_satellites, lattice.n_sites)
+    satellites = rng.choice(lattice.first_sites[-1], (PAIRS, 2), replace=False).tolist()
+    kinds = {
+        "cities": list(combinations(cities, 2)),
+        "city to satellite": [(int(rng.choice(cities)), target) for _, target in satellites],
+        "satellites": satellites,
+    }
+    results = {}
+    for kind, pairs in kinds.items():
+        rows = []
+        for pair in pairs:
+            at = START + int(rng.integers(365 * DAY))
+            began = time.thread_time()
+            path = finder.find(*pair, at)
+            cpu_s = time.thread_time() - began
+            rtt_ms = 2 * path.delay_ns / MILLISECOND if path.sites else np.inf
+            rows.append((rtt_ms / ground_rtt_ms(lattice.positions(pair, at)), path.hops, cpu_s))
+        stretch, hops, times = np.array(rows).T
+        results[kind] = {
+            "pairs": len(pairs),
+            "lost": int(np.isinf(stretch).sum()),
+            "stretch": float(np.median(stretch)),
+            "hops": int(hops.max()),
+            "cpu_s": np.percentile(times, [50, 99]).tolist(),
+        }
+    return results
+
+
+def _against(library: str) -> dict[str, Any]:
+    """Compare the costs of meshd's paths with a library's, and time the library."""
+    from tests.lattice.whole_graph import WholeGraph
+
+    finder = _filed()
+    lattice = finder.lattice
+    began = time.process_time()
+    graph = WholeGraph(lattice, START)
+    search = _rustworkx(graph) if library == "rustworkx" else None
+    build_s = time.process_time() - began
+    rng = np.random.default_rng(2)
+    cities = range(lattice.n_satellites, lattice.n_sites)
+    sources = [*rng.choice(lattice.n_satellites, 3).tolist(), *rng.choice(cities, 3).tolist()]
+    spent = []
+    equal = []
+    for source in sources:
+        some = rng.choice(lattice.n_satellites, 100).tolist()
+        targets = some[:1] if search else [*some, *cities]
+        began = time.process_time()
+        costs = search(source, targets[0]) if search else graph.costs_from(source)
+        spent.append(time.process_time() - began)
+        for target in targets:
+            path = finder.find(source, target, START, lookahead_ns=0)
+            equal.append(bool(abs(graph.cost_of(path) - costs[target]) < 1e-3))
+    return {"build_s": build_s, "search_s": median(spent), "paths": len(equal), "equal": sum(equal)}
+
+
+def _rustworkx(graph: Any) -> Callable[[int, int], Any]:
+    """Copy a whole graph into rustworkx, and return its Dijkstra search that stops at a target."""
+    import rustworkx
+
+    edges = graph.edges.tocoo()
+    rust = rustworkx.PyDiGraph()
+    rust.add_nodes_from(range(edges.shape[0]))
+    for first in range(0, edges.nnz, 100_000):
+        some = (column[first : first + 100_000].tolist() for column in (*edges.coords, edges.data))
+        rust.extend_from_weighted_edge_list(list(zip(*some, strict=True)))
+    return lambda source, goal: rustworkx.dijkstra_shortest_path_lengths(rust, source, float, goal)
+
+
+if __name__ == "__main__":
+    sys.stdout.write(
+        json.dumps(_paths() if sys.argv[1] == "paths" else _against(sys.argv[1])) + "\n"
+    )
