@@ -70,8 +70,8 @@ def region_passes(
     edges.append((over, np.full(over.size, end + 1)))
     site, at = (np.concatenate(column) for column in zip(*edges, strict=True))
     order = np.lexsort((at, site))  # Each satellite now enters and leaves in turn.
-    columns = at[order[::2]].tolist(), at[order[1::2]].tolist(), site[order[::2]].tolist()
-    passes = sorted(map(CoverageInterval, *columns))
+    fields = at[order[::2]].tolist(), at[order[1::2]].tolist(), site[order[::2]].tolist()
+    passes = sorted(map(CoverageInterval, *fields))
     return passes, NearestSeconds(*map(np.concatenate, zip(*nearest, strict=True)))
 
 
