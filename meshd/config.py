@@ -11,12 +11,13 @@ import sys
 import tomllib
 from collections.abc import Mapping
 from pathlib import Path
-from typing import Annotated, Any, Literal
+from typing import Annotated, Any, Literal, get_args
 
 import msgspec
 from msgspec import Meta
 
 from meshd.adapters.address import host_and_port, split_address
+from meshd.adapters.home_age import predates_sandbox
 from meshd.adapters.user_files import read_user_settings
 from meshd.intake.places import name_of_place, split_places
 from meshd.names import did_you_mean
@@ -58,6 +59,9 @@ RIVALS = {
 """Mutually exclusive settings. A flag or variable for one overrides the other in config.toml."""
 
 Text = Annotated[str, Meta(max_length=1_024)]
+
+SandboxLevel = Literal["basic", "strict", "off"]
+"""The levels at which a daemon can confine jobs (see `meshd/workers/sandbox/policy.py`)."""
 
 
 class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -135,7 +139,12 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     allow_command: bool = False
     """Whether to run shards of kind `command`, which can execute any program as the daemon's user,
-    without a sandbox.
+    within the limits of `sandbox`.
+    """
+    sandbox: SandboxLevel = "basic"
+    """Level of the jobs' sandbox. `basic` hides the daemon's home and other jobs' folders, `strict`
+    leaves a job only its own folder and no network, and `off` confines nothing. Defaults to `off`
+    in a home that release 0.1.0 or 0.2.0 has used.
     """
     accept_jobs: Literal["auto", "yes", "no"] = "auto"
     """Whether to run work submitted by other nodes. `auto` does so only if all listen and announce
@@ -232,6 +241,8 @@ def load_config(
     """
     layers = _layers(home, flags, os.environ if environ is None else environ)
     merged = {key: value for layer in layers for key, value in layer.items()}
+    if predates_sandbox(home):
+        merged.setdefault("sandbox", "off")
     config = _convert(merged, "the command line")
     if config.constellation and config.catalog:
         raise InputError("bad-config", "give either a constellation or a catalog, not both")
@@ -361,6 +372,9 @@ def check_key(key: str, source: str) -> None:
 def _convert(data: dict[str, Any], source: str) -> Config:
     for key in data:
         check_key(key, source)
+    if data.get("sandbox", "basic") not in get_args(SandboxLevel):
+        message = f"sandbox must be basic, strict or off, not {data['sandbox']!r}"
+        raise InputError("bad-config", f"{source}: {message}")
     for key in LISTS:
         if isinstance(data.get(key), str):
             data[key] = [data[key]] if data[key] else []

@@ -50,6 +50,7 @@ _STATUS: dict[str, int] = {
     "bad-capability": 401,
     "capability-refused": 403,
     "foreign-origin": 403,
+    "sandboxed": 403,
     "body-too-large": 413,
     "blob-too-large": 413,
     "time-out": 504,

@@ -50,20 +50,37 @@ CapabilityCheck: TypeAlias = Callable[[str, Permission], None]
 
 
 async def serve_control_socket(
-    app: Starlette, home: Path, *, task_status: TaskStatus[Path] = trio.TASK_STATUS_IGNORED
+    app: Starlette,
+    home: Path,
+    is_job: Callable[[trio.socket.SocketType], bool] = lambda _: False,
+    *,
+    task_status: TaskStatus[Path] = trio.TASK_STATUS_IGNORED,
 ) -> None:
     """Serve the API on the home's Unix socket until cancelled.
 
-    The caller must hold the home's lock. `nursery.start` returns the socket's path.
+    The caller must hold the home's lock. `nursery.start` returns the socket's path. Every request
+    on a connection for which `is_job` returns True is refused.
 
     Raises:
         MeshError: "cannot-listen" if the socket cannot be bound, or "bad-runtime-folder" if the
             home's path is too long and no private folder is available instead.
     """
+
+    async def serve(stream: trio.SocketStream) -> None:
+        await serve_connection(_refuse_job if is_job(stream.socket) else app, stream)
+
     with _listen_in(home) as (path, listener):
         listeners = [trio.SocketListener(trio.socket.from_stdlib_socket(listener))]
         task_status.started(path)
-        await trio.serve_listeners(partial(serve_connection, app), listeners)
+        await trio.serve_listeners(serve, listeners)
+
+
+async def _refuse_job(scope: Scope, receive: Receive, send: Send) -> None:
+    request = Request(scope, receive)
+    await discard(request.stream())
+    message = "a job may not control the daemon that runs it, unless that has --sandbox off"
+    answer = await error_response(request, MeshError("sandboxed", message))
+    await answer(scope, receive, send)
 
 
 async def serve_tcp(

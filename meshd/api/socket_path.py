@@ -64,14 +64,32 @@ def drop_socket(home: Path, path: Path) -> None:
             leftover.unlink(missing_ok=True)
 
 
+def outside_folders(home: Path) -> list[Path]:
+    """Return the folders that hold this user's control sockets for homes with long paths.
+
+    If this home needs such a folder, it is created now, so that it can be hidden from jobs.
+
+    Raises:
+        MeshError: "bad-runtime-folder" as in `choose_socket`.
+    """
+    if not fits_a_socket(home / SOCKET):
+        _runtime_folder()
+    return [folder for folder in _runtime_folders() if not os.path.islink(folder)]  # noqa: PTH114
+
+
+def _runtime_folders() -> list[Path]:
+    """Return the possible folders for a socket outside its home, in order of preference."""
+    runtime = os.environ.get("XDG_RUNTIME_DIR", "")
+    short = runtime and fits_a_socket(Path(runtime, "x" * 32))
+    return [*([Path(runtime) / "meshd"] if short else []), Path(f"/tmp/meshd-{os.getuid()}")]
+
+
 def _runtime_folder() -> Path:
     """Create and return a folder with a short path that only this user can access.
 
     Its owner and mode are verified, because another user could have created it first in /tmp.
     """
-    runtime = os.environ.get("XDG_RUNTIME_DIR", "")
-    short = runtime and fits_a_socket(Path(runtime, "x" * 32))
-    folder = Path(runtime) / "meshd" if short else Path(f"/tmp/meshd-{os.getuid()}")
+    folder = _runtime_folders()[0]
     try:
         folder.mkdir(mode=0o700, exist_ok=True)
         status = folder.lstat()

@@ -20,8 +20,9 @@ from meshd.adapters.lost_store import RESTORE_ADVICE, STORE, check_store_exists
 from meshd.adapters.processes import raise_file_limit
 from meshd.adapters.terminal import print_json, print_line
 from meshd.cli.output import FAILED, Home, Json
+from meshd.cli.sandbox_report import describe_sandbox, expected_sandbox, judge_sandbox
 from meshd.client.connection import Client
-from meshd.config import load_config
+from meshd.config import Config, load_config
 from protocols.errors import MeshError
 
 FREE_BYTES_MIN = 256 << 20
@@ -149,9 +150,12 @@ def _daemon(client: Client) -> Iterator[Finding]:
         status = client.get("/v1/status")
     except MeshError as error:
         yield Finding("daemon", "warning", error.message)
+        yield from _sandbox(client, {})
         return
     yield Finding("daemon", "ok", f"{status['name']} is up, process {status['pid']}")
     yield _trust(status["trust"])
+    if "sandbox" in status:  # Releases up to 0.2.0 have none.
+        yield from _sandbox(client, status)
     yield from _links(status)
     yield from _drains(status)
     problems = status.get("problems", ())  # Release 0.1.0 does not report problems.
@@ -179,6 +183,20 @@ def _daemon(client: Client) -> Iterator[Finding]:
     if used > 0.9 * most:
         found = f"{used / 1e6:.0f} of {most / 1e6:.0f} MB of blobs"
         yield Finding("blobs", "warning", found, "raise --blobs-max-mb, or finish jobs")
+
+
+def _sandbox(client: Client, status: dict[str, Any]) -> Iterator[Finding]:
+    """Check the sandbox in a daemon's status, or without one, the sandbox of its next start."""
+    try:
+        config = load_config(client.home, {})
+    except MeshError:  # The check of the configuration reports this.
+        config = Config()
+        if not status:
+            return
+    sandbox = status.get("sandbox") or expected_sandbox(config.sandbox)
+    allows_commands = config.allow_command or "command" in status.get("kinds", ())
+    state, advice = judge_sandbox(sandbox, allows_commands=allows_commands)
+    yield Finding("sandbox", state, describe_sandbox(sandbox), advice)
 
 
 def _trust(trust: dict[str, Any]) -> Finding:

@@ -20,6 +20,7 @@ from meshd.cli.output import (
     print_fields,
     print_table,
 )
+from meshd.cli.sandbox_report import describe_sandbox
 from meshd.client.connection import Client
 from meshd.distribution import installed_version
 from meshd.power.spacecraft import ZERO_CELSIUS_K
@@ -64,6 +65,7 @@ def status(home: Home = None, json: Json = False) -> None:
             ("trust", _trust(answer["trust"])),
             ("links", f"{answer['peers']} up{missing}; {_members(answer)}"),
             ("work", _work(answer)),
+            *([("sandbox", describe_sandbox(answer["sandbox"]))] if "sandbox" in answer else []),
             ("power", _power(answer["power"])),
             ("jobs", jobs or "none"),
             (

@@ -134,8 +134,17 @@ CommandFlag = Annotated[
     Switch,
     _flag(
         "--allow-command/--no-allow-command",
-        help="Allow jobs to run arbitrary programs on this node, as your user and without a "
-        "sandbox. Default: not allowed.",
+        help="Allow jobs to run arbitrary programs on this node, as your user and within "
+        "--sandbox. Default: not allowed.",
+    ),
+]
+SandboxFlag = Annotated[
+    Text,
+    _flag(
+        "--sandbox",
+        help="Limit jobs' reach: basic (all but this daemon's home and other jobs' folders), "
+        "strict (only their own folder, and no network) or off. Default: basic, or off in a home "
+        "of release 0.1.0 or 0.2.0.",
     ),
 ]
 AcceptFlag = Annotated[
@@ -341,6 +350,7 @@ def up(
     label: LabelFlag = None,
     accelerator: AcceleratorFlag = None,
     allow_command: CommandFlag = None,
+    sandbox: SandboxFlag = None,
     accept_jobs: AcceptFlag = None,
     trust: TrustFlag = None,
     certificate: CertificateFlag = None,
@@ -430,11 +440,13 @@ def _start(
 
 def _renew_store(home: Path) -> None:
     """Move the daemon's database aside and create an empty one, for `--new-store`."""
+    from meshd.adapters.home_age import mark_if_new
     from meshd.adapters.home_lock import HomeLock
     from meshd.adapters.lost_store import STORE, set_store_aside
     from meshd.adapters.store import Store
 
     with HomeLock(home), closing(Store(home / STORE)) as store:
+        mark_if_new(home)
         kept = set_store_aside(home)
         store.open()
     print_warning("starting with an empty store" + (f"; the old one is {kept}" if kept else ""))

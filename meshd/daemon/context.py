@@ -25,6 +25,7 @@ from meshd.daemon.listeners import Listeners
 from meshd.daemon.node_names import NodeNames
 from meshd.daemon.planner import PlanSource
 from meshd.node import Node
+from meshd.workers.sandbox.policy import Sandbox
 from protocols.errors import MeshError
 from protocols.record import Verifier
 from protocols.types import Duration, Instant, NodeId
@@ -67,6 +68,7 @@ class DaemonContext:
     verifier: Verifier
     light_delay: LightDelay
     laboratory: Laboratory
+    sandbox: Sandbox
     stop: Callable[[], None]
     """A callback that asks the daemon to drain and then shut down."""
     lattice: LatticeSearches | None = None

@@ -54,6 +54,7 @@ from meshd.daemon.machine_watch import watch_addresses, watch_clock
 from meshd.daemon.node_names import NodeNames
 from meshd.daemon.planner import ContactPlanner, PendingUpdates, PlanSource, plan_source_of
 from meshd.daemon.restart import Restarter
+from meshd.daemon.sandbox import hidden_from_jobs, runnable_kinds
 from meshd.daemon.security import (
     bootstrap_of,
     check_api_access,
@@ -73,6 +74,7 @@ from meshd.routing.lattice_spec import LatticeSpec
 from meshd.sky.places import site_in
 from meshd.workers.accelerators import detect_accelerators
 from meshd.workers.pool import ShardExecutor, WorkerPool
+from meshd.workers.sandbox.policy import Sandbox
 from protocols.errors import MeshError
 from protocols.jobspec import CPU
 from protocols.link import Instance
@@ -174,7 +176,8 @@ class DaemonEnvironment:
     def for_config(cls, config: Config) -> DaemonEnvironment:
         """Create an environment whose clock has the epoch and speed set in `config`."""
         epoch, anchor = parse_epoch(config.epoch) if config.epoch else (None, None)
-        return cls(MissionClock(epoch, config.speed, anchor), WorkerPool())
+        pool = WorkerPool(sandbox=Sandbox(config.sandbox))
+        return cls(MissionClock(epoch, config.speed, anchor), pool)
 
 
 class Daemon:
@@ -228,7 +231,8 @@ class Daemon:
             MeshError: If the home, the key, the store or a listen address is unusable.
         """
         raise_file_limit()
-        with HomeLock(self.home):
+        self.shared.pool.sandbox.accelerated |= bool(self.accelerators)
+        with HomeLock(self.home), hidden_from_jobs(self.home, self.shared.pool.sandbox):
             self._assemble()
             try:
                 await self._live(task_status)
@@ -253,8 +257,7 @@ class Daemon:
         seed = shared.seed(self)
         self.store = Store(self.home / STORE)
         blobs = self.home / "blobs"
-        limit = (config.blobs_max_mb or 0) * MEGABYTE
-        self.blobs = BlobStore(blobs, limit or blobs_share_bytes(blobs))
+        self.blobs = _blob_store(blobs, config)
         self.recorder = self._make_recorder(node_config, seed)
         journal = self.recorder.journal if self.recorder is not None else None
         signer = self.identity.sign
@@ -284,6 +287,7 @@ class Daemon:
             verifier=verifier,
             light_delay=shared.light_delay_mode(self),
             laboratory=shared.laboratory,
+            sandbox=shared.pool.sandbox,
             stop=self.stop,
             lattice=self.lattice,
         )
@@ -303,7 +307,12 @@ class Daemon:
         check_policy(trust, me, self.site, self.shared.verifier.verify, self.started_at)
         check_satellite_owners(trust, self.plan_source)
         craft = spacecraft_named(config.craft)
-        work = WorkPolicy(config.slots, config.kinds, config.accepts_remote_jobs, craft)
+        work = WorkPolicy(
+            config.slots,
+            runnable_kinds(config, self.shared.pool.sandbox),
+            config.accepts_remote_jobs,
+            craft,
+        )
         lattice = None if self.lattice is None else self.lattice.spec
         return NodeConfig(
             node=me,
@@ -380,7 +389,7 @@ class Daemon:
                 guarded = CapabilityGuard(api.shared_app(), partial(check_api_access, self.context))
                 await nursery.start(serve_tcp, guarded, self.config.api, "--api")
             # Start this last: clients take an answering control socket to mean "ready".
-            await nursery.start(serve_control_socket, app, self.home)
+            await nursery.start(serve_control_socket, app, self.home, self.shared.pool.is_job)
             async with trio.open_nursery() as watchers:
                 if self.shared.standalone:
                     watchers.start_soon(watch_clock, self.context)
@@ -434,6 +443,11 @@ class Daemon:
                 task_status.started()
                 task_status = trio.TASK_STATUS_IGNORED
         task_status.started()
+
+
+def _blob_store(folder: Path, config: Config) -> BlobStore:
+    limit = (config.blobs_max_mb or 0) * MEGABYTE
+    return BlobStore(folder, limit or blobs_share_bytes(folder))
 
 
 def _new_instance(clock: MissionClock) -> Instance:

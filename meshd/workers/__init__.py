@@ -12,6 +12,7 @@ Read `pool.py` first, then `pipe.py` and `child/main.py`.
 | `model_calls.py`      | defines the messages between the daemon and a model worker    |
 | `accelerators.py`     | detects the GPUs and other accelerators that models can use   |
 | `scratch.py`          | creates temporary folders that are cleaned up after a crash   |
+| `sandbox/`            | confines commands and the workers for ONNX and WebAssembly    |
 | `child/`              | runs inside a worker: ONNX models, WebAssembly and commands   |
 
 Worker processes import this package and must start quickly, so this file imports nothing.

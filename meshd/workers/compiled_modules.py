@@ -11,7 +11,6 @@ import contextlib
 import os
 import signal
 import subprocess
-import sys
 from collections.abc import Sequence
 from functools import cached_property
 from importlib.metadata import version
@@ -24,6 +23,8 @@ from meshd.adapters.blob_store import name_file
 from meshd.distribution import installed_version
 from meshd.workers.pipe import BAD_MODULE_STATUS
 from meshd.workers.process import worker_environment
+from meshd.workers.sandbox.launcher import worker_command
+from meshd.workers.sandbox.policy import Sandbox
 from protocols.errors import MeshError
 from protocols.types import Cid
 
@@ -36,8 +37,8 @@ COMPILE_S_MAX = 900
 SMALL_MODULE_BYTES = 16_384
 """Size up to which a worker compiles a module itself, which is quicker than starting a compiler."""
 
-_COMMAND = (sys.executable, "-P", "-m", "meshd.workers.child.wasm_compiler")
-"""The command line that starts the compiler."""
+_MODULE = "meshd.workers.child.wasm_compiler"
+"""The module that the compiler's process runs."""
 
 _PARTIAL = "partial"
 """The file name extension of machine code that has not been published yet."""
@@ -50,8 +51,11 @@ class CompiledModules:
     wasmtime. The CID is the hash of the file, which is checked before its first use by this daemon.
     """
 
-    def __init__(self, folder: Path, bytes_max: int = COMPILED_BYTES_MAX) -> None:
+    def __init__(
+        self, folder: Path, bytes_max: int = COMPILED_BYTES_MAX, sandbox: Sandbox | None = None
+    ) -> None:
         self.folder = folder
+        self._sandbox = sandbox or Sandbox()
         self._bytes_max = bytes_max
         self._checked: dict[str, Path] = {}
         self._locks: WeakValueDictionary[str, trio.Lock] = WeakValueDictionary()
@@ -112,8 +116,10 @@ class CompiledModules:
         try:
             with contextlib.ExitStack() as files, trio.move_on_after(COMPILE_S_MAX) as timeout:
                 sources = [files.enter_context(part.open("rb")).fileno() for part in parts]
+                confinement = self._sandbox.for_runtime(Path(__file__).parent, may_write=False)
+                arguments = ("fuel" if counted else "plain", *map(str, sources))
                 compiler = await trio.run_process(
-                    [*_COMMAND, "fuel" if counted else "plain", *map(str, sources)],
+                    worker_command(_MODULE, confinement, *arguments),
                     stdin=subprocess.DEVNULL,
                     stdout=files.enter_context(partial.open("wb")),
                     capture_stderr=True,

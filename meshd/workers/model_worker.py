@@ -6,7 +6,6 @@ import os
 import shutil
 import socket
 import subprocess
-import sys
 import tempfile
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
@@ -17,14 +16,16 @@ import trio
 
 from meshd.workers.model_calls import CALL_BYTES_MAX, Call, Reply
 from meshd.workers.process import worker_environment
+from meshd.workers.sandbox.launcher import worker_command
+from meshd.workers.sandbox.policy import Sandbox
 from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MeshError
 
 CALL_S = 300.0
 """Default timeout of one call to a model worker, after which the worker counts as crashed."""
 
-_COMMAND = (sys.executable, "-P", "-m", "meshd.workers.child.model_main")
-"""The command line that starts a model worker."""
+_MODULE = "meshd.workers.child.model_main"
+"""The module that a model worker runs."""
 
 _BUFFER_BYTES = 1 << 20
 """Size of the send buffer at each end of the socket to a model worker."""
@@ -93,15 +94,18 @@ class ModelWorker:
 
 
 @asynccontextmanager
-async def open_model_worker(parent: Path, files: Mapping[str, Path]) -> AsyncIterator[ModelWorker]:
+async def open_model_worker(
+    parent: Path, files: Mapping[str, Path], sandbox: Sandbox
+) -> AsyncIterator[ModelWorker]:
     """Start a model worker, and on exit kill it and remove its folder.
 
     The worker runs in a new folder that holds only `files`, because a model can read the files next
-    to it.
+    to it. They are hard links to blobs, so a confined worker may only read that folder.
 
     Args:
         parent: The folder in which to create the worker's folder.
         files: The source path of each file, keyed by its name in the worker's folder.
+        sandbox: The sandbox that confines the worker.
 
     Raises:
         MeshError: "crashed" if the worker cannot be started.
@@ -118,7 +122,7 @@ async def open_model_worker(parent: Path, files: Mapping[str, Path]) -> AsyncIte
             ours, theirs = socket.socketpair()
             for end in (ours, theirs):
                 end.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _BUFFER_BYTES)
-            process = await _start(theirs, folder)
+            process = await _start(theirs, folder, sandbox)
             theirs.close()
         except OSError as error:
             raise MeshError("crashed", f"cannot start a worker: {error.strerror}") from None
@@ -135,10 +139,10 @@ async def open_model_worker(parent: Path, files: Mapping[str, Path]) -> AsyncIte
             shutil.rmtree(folder, ignore_errors=True)
 
 
-async def _start(channel: socket.socket, folder: Path) -> trio.Process:
+async def _start(channel: socket.socket, folder: Path, sandbox: Sandbox) -> trio.Process:
     with (folder / "stderr").open("wb") as errors:
         return await trio.lowlevel.open_process(
-            _COMMAND,
+            worker_command(_MODULE, sandbox.for_runtime(folder, may_write=False)),
             stdin=channel,
             stdout=subprocess.DEVNULL,
             stderr=errors,

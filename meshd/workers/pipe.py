@@ -16,11 +16,18 @@ from typing import BinaryIO, NamedTuple
 import msgspec
 
 from meshd.core import RunShard, ShardFinished
+from meshd.workers.sandbox.confinement import Confinement
 from protocols.errors import MeshError
 from protocols.types import Cid
 
 READY = "ready"
 """The code of a worker's first message, which reports that the worker has finished starting."""
+
+COMMANDS_OPTION = "--commands"
+"""The option of a worker that runs only commands, and so loads no runtime."""
+
+BROKER_OPTION = "--broker"
+"""The option that gives a confined worker the descriptor of its socket to the file broker."""
 
 UNLOADABLE = "unloadable"
 """The code with which a worker reports that it cannot load a module's cached machine code."""
@@ -49,6 +56,8 @@ class Assignment(NamedTuple):
     """Whether a small output is returned in the reply instead of being left at `output`."""
     compiled: str | None = None
     """The path of a WebAssembly module's machine code, or None if the worker must compile it."""
+    confinement: Confinement | None = None
+    """The confinement of a command, or None if it runs without a sandbox."""
 
 
 _assignments = msgspec.msgpack.Decoder(Assignment)

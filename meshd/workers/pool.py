@@ -34,10 +34,14 @@ from meshd.adapters.blob_store import BlobStore, name_file
 from meshd.adapters.processes import usable_cores
 from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished, ShardLogged
 from meshd.workers.child.limits import out_of_memory
+from meshd.workers.child.run_folder import RunFolder
 from meshd.workers.compiled_modules import CompiledModules
 from meshd.workers.pipe import UNLOADABLE, Assignment
 from meshd.workers.process import WorkerProcess
-from meshd.workers.scratch import scratch_folder
+from meshd.workers.sandbox.beneath import open_beneath
+from meshd.workers.sandbox.peers import descends_from
+from meshd.workers.sandbox.policy import Sandbox
+from meshd.workers.scratch import jobs_folders, scratch_folder, shared_scratch_folder
 from protocols.bounds import BLOB_BYTES_MAX, PUSHED_BYTES_MAX, STDERR_CHARACTERS_MAX
 from protocols.errors import MeshError
 from protocols.types import SECOND, Cid, Duration
@@ -99,7 +103,9 @@ class ShardExecutor:
         accelerators: tuple[str, ...] = (),
     ) -> None:
         self.pool = pool
-        self.modules = CompiledModules(blobs.folder.with_name(COMPILED_FOLDER))
+        self.modules = CompiledModules(
+            blobs.folder.with_name(COMPILED_FOLDER), sandbox=pool.sandbox
+        )
         self.accelerators = accelerators
         self.blobs = blobs
         self.post = post
@@ -157,14 +163,17 @@ def _discard(_event: Event) -> None:
 
 
 class WorkerPool:
-    """A fixed number of worker processes that run shards from a bounded FIFO queue.
+    """A fixed number of slots that run shards from a bounded FIFO queue.
+
+    Each slot has one worker process for ONNX and WebAssembly, and another for commands.
 
     Args:
-        size: The number of workers. The default is one per usable CPU core.
+        size: The number of slots. The default is one per usable CPU core.
         queue_max: The maximum number of queued shards.
         scratch: The parent of the workers' temporary folder; by default the system's.
         busy: Returns a context manager that is held while a worker starts or runs a shard. A
             simulation uses it to pause its clock.
+        sandbox: The sandbox of the pool's shards. By default they are not confined.
     """
 
     def __init__(
@@ -173,13 +182,16 @@ class WorkerPool:
         queue_max: int = QUEUE_MAX,
         scratch: Path | None = None,
         busy: Callable[[], AbstractContextManager[None]] = contextlib.nullcontext,
+        sandbox: Sandbox | None = None,
     ) -> None:
+        self.sandbox = sandbox or Sandbox()
         self.size = size or usable_cores()
         self._busy = busy
         self.queue_max = queue_max
         self._scratch = scratch
         self._queue: deque[_Run] = deque()
         self._workers: list[WorkerProcess] = []
+        self._command_workers: list[WorkerProcess] = []
         self._idle = trio.lowlevel.ParkingLot()
         self._keep_started = False
         self._started = trio.lowlevel.ParkingLot()
@@ -196,8 +208,13 @@ class WorkerPool:
         """The number of worker processes that are alive and have loaded their libraries."""
         return sum(worker.alive for worker in self._workers)
 
+    def is_job(self, connection: trio.socket.SocketType) -> bool:
+        """Return whether a connection to a Unix socket comes from a job that is to be sandboxed."""
+        pids = {worker.pid for worker in (*self._workers, *self._command_workers) if worker.pid}
+        return self.sandbox.level != "off" and descends_from(connection, pids)
+
     async def start_all(self) -> None:
-        """Start every worker now, and wait until all are ready.
+        """Start every worker for ONNX and WebAssembly now, and wait until all are ready.
 
         Raises:
             MeshError: "crashed" if a worker fails to start.
@@ -212,15 +229,24 @@ class WorkerPool:
 
     async def run(self, *, task_status: TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
         """Run queued shards until cancelled, then kill and reap all workers without posting."""
-        with scratch_folder("meshd-workers", self._scratch) as folder:
-            self._workers = [WorkerProcess(folder / str(number)) for number in range(self.size)]
+        name = "meshd-workers"
+        root = self._scratch
+        with scratch_folder(name, root) if root else shared_scratch_folder(name) as folder:
+            self.sandbox.hide(folder, *jobs_folders())
             try:
                 async with trio.open_nursery() as nursery:
-                    for worker in self._workers:
-                        nursery.start_soon(self._serve_queue, worker, nursery)
+                    for number in range(self.size):
+                        worker = WorkerProcess(
+                            folder / f"r{number}", self.sandbox, for_commands=False
+                        )
+                        other = WorkerProcess(folder / str(number), self.sandbox, for_commands=True)
+                        self._workers.append(worker)
+                        self._command_workers.append(other)
+                        nursery.start_soon(self._serve_queue, worker, other, nursery)
                     task_status.started()
             finally:
                 self._workers = []
+                self._command_workers = []
 
     def offer(self, run: _Run) -> bool:
         """Add a run to the queue and return True, or return False if the queue is full."""
@@ -239,16 +265,19 @@ class WorkerPool:
         else:
             run.scope.cancel()
 
-    async def _serve_queue(self, worker: WorkerProcess, nursery: trio.Nursery) -> None:
-        """Feed queued runs to one worker, restarting its process if it dies or is unreliable."""
+    async def _serve_queue(
+        self, runtimes: WorkerProcess, commands: WorkerProcess, nursery: trio.Nursery
+    ) -> None:
+        """Feed queued runs to one slot's workers, restarting one that dies or is unreliable."""
         try:
             while True:
-                if (self._keep_started or worker.starts) and not worker.alive:
-                    await self._start(worker)
+                if (self._keep_started or runtimes.starts) and not runtimes.alive:
+                    await self._start(runtimes)
                 if not self._queue:
                     await self._idle.park()
                     continue
                 run = self._queue.popleft()
+                worker = commands if run.shard.kind == "command" else runtimes
                 with contextlib.ExitStack() as cleanup:
                     cleanup.enter_context(self._busy())
                     cleanup.callback(run.remove_output)
@@ -263,7 +292,8 @@ class WorkerPool:
                     await self._ending.acquire()
                     nursery.start_soon(self._end, run, finished, cleanup.pop_all())
         finally:
-            await worker.kill()
+            await commands.kill()
+            await runtimes.kill()
 
     async def _end(self, run: _Run, finished: ShardFinished, cleanup: contextlib.ExitStack) -> None:
         """Store a run's output and post its result, while the worker starts its next run."""
@@ -305,6 +335,8 @@ class _Run:
     finish: Callable[[ShardFinished], None]
     inject_upset: InjectUpset | None = None
     accelerators: tuple[str, ...] = ()
+    exposed: tuple[Path, ...] = ()
+    """Further folders that the sandbox lets a command read, even inside the daemon's home."""
     stopped: bool = False
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     """The cancel scope of the current wait for the worker; cancelling it forces a check."""
@@ -366,7 +398,7 @@ class _Run:
                 if finished.code != UNLOADABLE:
                     return finished
                 self.modules.discard(compiled)
-        await worker.send(task)
+        await worker.send(task, self.exposed)
         return await self._watch(worker)
 
     async def _take_archive(self, packed: Path, finished: ShardFinished) -> ShardFinished:
@@ -392,7 +424,7 @@ class _Run:
         while True:
             now = trio.current_time()
             if shard.checkpoint_ns:
-                await checkpoints.poll(worker.run_folder.state, now)
+                await checkpoints.poll(worker.run_folder, now)
             if now >= stderr_due:
                 self._post_logs(worker)
                 stderr_due = now + _STDERR_S
@@ -430,7 +462,7 @@ class _Run:
     def _post_logs(self, worker: WorkerProcess) -> None:
         """Post the program's new stderr and live stdout, up to `STDERR_BYTES_MAX` of each."""
         if self.shard.options.live_output and self.output is not None:
-            self._post_stdout(self.output)
+            self._post_stdout(worker, self.output)
         while self.stderr_bytes < STDERR_BYTES_MAX:
             data = worker.stderr(self.stderr_bytes, STDERR_CHARACTERS_MAX)
             if not data:
@@ -441,8 +473,8 @@ class _Run:
             text = data.decode("utf-8", "replace")[: STDERR_CHARACTERS_MAX - len(note)] + note
             self.post(ShardLogged(self.shard.run, text))
 
-    def _post_stdout(self, output: Path) -> None:
-        with contextlib.suppress(OSError), output.open("rb") as file:  # it may not exist yet
+    def _post_stdout(self, worker: WorkerProcess, output: Path) -> None:
+        with contextlib.suppress(OSError), worker.open_stdout(output) as file:  # if it exists yet
             file.seek(self.stdout_bytes)
             while self.stdout_bytes < STDERR_BYTES_MAX and (
                 data := file.read(STDERR_CHARACTERS_MAX)
@@ -533,8 +565,8 @@ class CheckpointWatcher:
         self._last: tuple[int, int, int] | None = None
         """The inode, modification time and size of the last checkpoint copied, or None."""
 
-    async def poll(self, state: Path, now: float) -> None:
-        """Store the checkpoint at `state` and post `ShardCheckpointed`, if it is new and due.
+    async def poll(self, folder: RunFolder, now: float) -> None:
+        """Store the checkpoint in `folder` and post `ShardCheckpointed`, if it is new and due.
 
         A failure to store it is written to the shard's log, and the run continues.
         """
@@ -543,7 +575,7 @@ class CheckpointWatcher:
         self._due = now + self._pause_s
         target = self._blobs.fresh_path()
         try:
-            if not await trio.to_thread.run_sync(self._copy, state, target):
+            if not await trio.to_thread.run_sync(self._copy, folder, target):
                 return
             cid, size = await trio.to_thread.run_sync(name_file, target)
             self._blobs.adopt(target, cid, size)
@@ -555,20 +587,20 @@ class CheckpointWatcher:
         finally:
             target.unlink(missing_ok=True)
 
-    def _copy(self, state: Path, target: Path) -> bool:
+    def _copy(self, folder: RunFolder, target: Path) -> bool:
         """Copy the checkpoint to `target` if it has changed, and return whether it was copied.
 
         Raises:
             MeshError: "output-limit" if the checkpoint is larger than the shard's output limit.
         """
         try:
-            source = os.open(state, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+            file = open_beneath(folder.folder.parent, folder.state)
         except FileNotFoundError:  # the program has saved nothing yet
             return False
-        with os.fdopen(source, "rb") as file:
-            status = os.fstat(source)
+        with file:
+            status = os.fstat(file.fileno())
             version = (status.st_ino, status.st_mtime_ns, status.st_size)
-            if not stat.S_ISREG(status.st_mode) or version == self._last:
+            if version == self._last:
                 return False
             self._last = version
             left = self._shard.output_bytes_max

@@ -10,9 +10,10 @@ import os
 import shutil
 import signal
 import subprocess
-import sys
+from collections.abc import Iterable
 from functools import cached_property
 from pathlib import Path
+from typing import BinaryIO
 
 import psutil
 import trio
@@ -25,7 +26,19 @@ from meshd.workers.accelerators import driver_environment
 from meshd.workers.child import limits
 from meshd.workers.child.process_tree import resident_bytes
 from meshd.workers.child.run_folder import RUN_FOLDER, RunFolder
-from meshd.workers.pipe import READY, Assignment, encode_message, take_answer
+from meshd.workers.child.staging import STAGED_OUTPUT
+from meshd.workers.pipe import (
+    BROKER_OPTION,
+    COMMANDS_OPTION,
+    READY,
+    Assignment,
+    encode_message,
+    take_answer,
+)
+from meshd.workers.sandbox.beneath import open_beneath
+from meshd.workers.sandbox.broker import FileBroker
+from meshd.workers.sandbox.launcher import worker_command
+from meshd.workers.sandbox.policy import Sandbox
 from protocols.errors import MeshError
 
 STALL_S = 30.0
@@ -37,15 +50,23 @@ _GRACE_S = 2.0
 _TAIL_BYTES = 500
 """Number of bytes at the end of a dead worker's stderr that are searched for the cause."""
 
-_COMMAND = (sys.executable, "-P", "-m", "meshd.workers.child.main")
-"""The command line that starts a worker process."""
+_MODULE = "meshd.workers.child.main"
+"""The module that a worker process runs."""
 
 
 class WorkerProcess:
-    """A restartable worker process, whose working directory is its own scratch folder."""
+    """A restartable worker process, whose working directory is its own scratch folder.
 
-    def __init__(self, folder: Path) -> None:
+    A worker for commands is not confined, and confines each command that it starts. A worker for
+    ONNX and WebAssembly runs them itself, so it is confined and gets its files from a broker.
+    """
+
+    def __init__(self, folder: Path, sandbox: Sandbox, *, for_commands: bool) -> None:
         self.folder = folder
+        self._sandbox = sandbox
+        self._for_commands = for_commands
+        self._broker = FileBroker()
+        self._is_confined = False
         self.run_folder = RunFolder(folder / RUN_FOLDER)
         """The folder with the files of the program that the worker is running."""
         self.starts = 0
@@ -61,6 +82,11 @@ class WorkerProcess:
         """Whether the process is running and has finished loading its libraries."""
         return self._ready and self._process is not None and self._process.poll() is None
 
+    @property
+    def pid(self) -> int | None:
+        """The id of the process, or None if it has not been started or has been killed."""
+        return self._process.pid if self._process is not None else None
+
     async def start(self) -> None:
         """Start the process unless it is alive, and wait until it is ready.
 
@@ -73,9 +99,18 @@ class WorkerProcess:
         self.folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         self._received.clear()
         self.starts += 1
-        with self._errors.open("wb") as errors:
+        confinement = None if self._for_commands else self._sandbox.for_runtime(self.folder)
+        self._is_confined = confinement is not None
+        with contextlib.ExitStack() as inherited:
+            errors = inherited.enter_context(self._errors.open("wb"))
+            options = [COMMANDS_OPTION] if self._for_commands else []
+            sockets = []
+            if confinement is not None:
+                sockets = [inherited.enter_context(self._broker.connect()).fileno()]
+                options = [BROKER_OPTION, str(sockets[0])]
             self._process = await trio.lowlevel.open_process(
-                _COMMAND,
+                worker_command(_MODULE, confinement, *options),
+                pass_fds=sockets,
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=errors,
@@ -101,17 +136,31 @@ class WorkerProcess:
             used_s = processor_seconds(pid)
         return False
 
-    async def send(self, assignment: Assignment) -> None:
+    async def send(self, assignment: Assignment, exposed: Iterable[Path] = ()) -> None:
         """Send the worker a shard to run, after resetting its stderr and memory baseline.
 
+        Args:
+            assignment: The shard and its files.
+            exposed: Further folders that the sandbox lets this command read, but not change.
+
         Raises:
-            MeshError: If the worker has died, with a code as in `receive`.
+            MeshError: If the worker has died, with a code as in `receive`, or "command-not-allowed"
+                if the sandbox cannot confine a command.
         """
         assert self._process is not None and self._process.stdin is not None
         self._shard = assignment.shard
+        if self._for_commands:
+            confinement = self._sandbox.for_command(self.run_folder.work, exposed)
+            assignment = assignment._replace(confinement=confinement)
+        elif self._is_confined:
+            compiled = [assignment.compiled] if assignment.compiled else []
+            self._broker.allow([*assignment.files.values(), *compiled], [assignment.output])
+            if assignment.shard.options.live_output:
+                (self.folder / STAGED_OUTPUT).unlink(missing_ok=True)
         for path in (self._errors, self.run_folder.stderr):
             if _size(path):
-                os.truncate(path, 0)
+                with open_beneath(self.folder.parent, path, writable=True) as file:
+                    file.truncate()
         if assignment.shard.kind != "command":
             with contextlib.suppress(psutil.Error):  # if it has exited, the send reports that
                 self._base_bytes = self._watched.memory_info().rss
@@ -133,6 +182,7 @@ class WorkerProcess:
             if not data:
                 raise await self._exit_error()
             self._received += data
+        self._broker.allow()
         return answer
 
     async def throttle(self, seconds: float) -> None:
@@ -158,12 +208,18 @@ class WorkerProcess:
         assert self._process is not None
         return resident_bytes(self._process.pid) - self._base_bytes
 
+    def open_stdout(self, output: Path) -> BinaryIO:
+        """Open the stdout so far of the running program, whose assignment names `output`."""
+        if self._is_confined:
+            return open_beneath(self.folder, self.folder / STAGED_OUTPUT)
+        return output.open("rb")
+
     def stderr(self, offset: int, length: int) -> bytes:
         """Return up to `length` bytes of the running program's stderr, starting at `offset`."""
         if _size(self.run_folder.stderr) <= offset:
             return b""
         try:
-            with self.run_folder.stderr.open("rb") as file:
+            with open_beneath(self.folder, self.run_folder.stderr) as file:
                 file.seek(offset)
                 return file.read(length)
         except OSError:  # it has written nothing yet
@@ -177,6 +233,7 @@ class WorkerProcess:
         process = self._process
         self._process = None
         self._ready = False
+        self._broker.allow()
         if process is None:
             return
         assert process.stdin is not None and process.stdout is not None
@@ -256,4 +313,5 @@ def _size(path: Path) -> int:
 
 
 def _remove(folder: Path) -> None:
-    shutil.rmtree(folder, ignore_errors=True)
+    with contextlib.suppress(RecursionError):  # the next worker moves a very deep tree aside
+        shutil.rmtree(folder, ignore_errors=True)

@@ -13,6 +13,9 @@ from pathlib import Path
 YOUNG_S = 60.0
 """Minimum age of a scratch folder before it is swept; a newer one may not be locked yet."""
 
+_ATTEMPTS_MAX = 3
+"""Maximum number of attempts to create a folder in a parent that other daemons may remove."""
+
 
 @contextlib.contextmanager
 def scratch_folder(name: str, root: Path | None = None) -> Iterator[Path]:
@@ -32,15 +35,50 @@ def scratch_folder(name: str, root: Path | None = None) -> Iterator[Path]:
         _sweep(name, folder)
         yield folder
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        with contextlib.suppress(RecursionError):  # a job has left a very deep tree
+            shutil.rmtree(folder, ignore_errors=True)
         os.close(lock)
+
+
+def jobs_folders() -> list[Path]:
+    """Return the folders below which this user's daemons run jobs, starting with this daemon's.
+
+    All daemons share one parent folder, so that the sandbox can hide all their jobs at once.
+    """
+    folders = [Path(root, f"meshd-jobs-{os.geteuid()}") for root in (tempfile.gettempdir(), "/tmp")]
+    return [folder for folder in folders if not folder.is_symlink()]
+
+
+@contextlib.contextmanager
+def shared_scratch_folder(name: str) -> Iterator[Path]:
+    """Create a `scratch_folder` in the first of `jobs_folders`, which its last user removes.
+
+    If another user has taken that folder's name, the system's temporary directory is used instead.
+    """
+    with contextlib.ExitStack() as cleanup:
+        folder = None
+        for parent in jobs_folders()[:1] * _ATTEMPTS_MAX:
+            with contextlib.suppress(OSError):  # another daemon has just removed the empty parent
+                parent.mkdir(mode=0o700, exist_ok=True)
+                status = parent.lstat()
+                if status.st_uid == os.geteuid() and not status.st_mode & 0o077:
+                    cleanup.callback(_remove_if_empty, parent)
+                    folder = cleanup.enter_context(scratch_folder(name, parent))
+                break
+        yield folder or cleanup.enter_context(scratch_folder(name))
+
+
+def _remove_if_empty(folder: Path) -> None:
+    with contextlib.suppress(OSError):
+        folder.rmdir()
 
 
 def _sweep(name: str, ours: Path) -> None:
     """Remove unlocked folders with this prefix that are at least `YOUNG_S` older than `ours`."""
     before = ours.stat().st_mtime - YOUNG_S
     for folder in ours.parent.glob(f"{name}-*"):
-        with contextlib.suppress(OSError):  # owned by another user, already removed, or locked
+        # The folder may be another user's, already removed, locked, or too deep to remove.
+        with contextlib.suppress(OSError, RecursionError):
             if folder.is_symlink() or folder.stat().st_mtime > before:
                 continue
             lock = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW)

@@ -144,6 +144,10 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "This daemon cannot inject a fault into that node or link.",
             "Use the demo, or start the daemon with `--emulate-light` to fail its own links.",
         ),
+        "sandboxed": (
+            "A job tried to use the control socket of the daemon that runs it.",
+            "Give the job a capability for `--api`, or start the daemon with `--sandbox off`.",
+        ),
         "capability-refused": (
             "The capability does not allow this request, or has expired.",
             "Ask the operator for one with more rights.",

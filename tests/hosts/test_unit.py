@@ -37,6 +37,7 @@ def test_a_unit_starts_on_a_fresh_read_only_machine(scope: str, tmp_path: Path) 
     subprocess.run(unit["ExecStartPre"], check=True)
     # The kernel of a test machine may never be synchronised: test_machine_watch.py has that wait.
     unit["Environment"].remove("MESHD_WAIT_FOR_CLOCK=1")
+    unit["Environment"].append("MESHD_ALLOW_COMMAND=1")
     notify = f"meshd-test-{os.getpid()}"
     sandbox = [
         *(["mount", "--bind", path, path] for path in unit["ReadWritePaths"]),
@@ -52,6 +53,8 @@ def test_a_unit_starts_on_a_fresh_read_only_machine(scope: str, tmp_path: Path) 
             assert systemd.recv(100) == b"READY=1"  # and no word of compiling before it
             assert meshd("id", "--json", home=home).json["name"] == "the gate"
             assert meshd("job", "submit", str(DIGITS / "digits.job.toml"), home=home).code == 0
+            look = ("sh", "-c", 'touch own && ls . "$0" | grep -e own$ -e key$', str(home))
+            assert meshd("job", "run", "--", *look, MESHD_HOME=str(home)).out == "own\n"
         finally:
             daemon.terminate()
             patience.communicate(daemon, 30)

@@ -30,8 +30,9 @@ def wrap_compiler(monkeypatch: pytest.MonkeyPatch, folder: Path, before: str = "
     log = folder / "compilations"
     log.touch()
     script = f"echo >> '{log}'; {before}; exec \"$@\""
-    wrapped = ("/bin/sh", "-c", script, "sh", *compiled_modules._COMMAND)
-    monkeypatch.setattr(compiled_modules, "_COMMAND", wrapped)
+    wrapped = ("/bin/sh", "-c", script, "sh")
+    line = compiled_modules.worker_command
+    monkeypatch.setattr(compiled_modules, "worker_command", lambda *how: [*wrapped, *line(*how)])
     return log
 
 

@@ -72,7 +72,7 @@ async def test_a_limit_reached_inside_a_successful_script_fails_it(
     ):
         finished = await harness.command("sh", "-c", script, scratch_bytes_max=8 << 20)
         assert finished.code == code and name in finished.message, (script, finished)
-    assert harness.pool._workers[0].starts == 1
+    assert harness.pool._command_workers[0].starts == 1
 
 
 async def test_a_single_input_is_a_file_that_takes_no_scratch_space(

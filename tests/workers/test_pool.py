@@ -375,7 +375,7 @@ async def test_a_worker_that_cannot_start_is_reported(
     harness: ExecutorHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     command: Callable[..., Any] = ("/bin/sh", "-c", "echo no library >&2; exit 7")  # type: ignore[assignment]
-    monkeypatch.setattr("meshd.workers.process._COMMAND", command)
+    monkeypatch.setattr("meshd.workers.process.worker_command", lambda *_: command)
     finished = await harness.outcome(
         model=harness.blobs.put(NEGATE), inputs=(harness.blobs.put(b""),)
     )

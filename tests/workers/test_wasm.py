@@ -237,7 +237,7 @@ async def test_standard_error_is_passed_on_at_once_and_up_to_a_limit(
         while not harness.logged:  # noqa: ASYNC110 - a list has no event to wait for
             await trio.sleep(0.02)
     assert (harness.logged[0].run, harness.logged[0].text) == (run_, "begun\n")
-    (work,) = harness.pool._workers[0].folder.glob("run/work")
+    (work,) = harness.pool._command_workers[0].folder.glob("run/work")
     (work / "go").touch()
     assert (await harness.answer(run_)).code == "ok"
     assert "".join(event.text for event in harness.logged) == "begun\nover\n"

@@ -16,7 +16,10 @@ WORKER = [sys.executable, "-P", "-m", "meshd.workers.child.main"]
 
 @pytest.mark.long
 def test_a_worker_imports_no_network_and_no_keys() -> None:
-    program = "import sys, meshd.workers.child.main; print(*sys.modules)"
+    program = (
+        "import sys; from meshd.workers.child.main import *; "
+        "Worker(Path(), DaemonFiles()).load_runtimes(); print(*sys.modules)"
+    )
     process = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
     loaded = set(process.stdout.split())
     assert "onnxruntime" in loaded

@@ -172,6 +172,19 @@ class Problem(msgspec.Struct):
     """Suggested fix, or the consequence of leaving the problem unfixed."""
 
 
+class SandboxStatus(msgspec.Struct):
+    """The level of the sandbox that a daemon was asked for, and the levels that are in force."""
+
+    level: str
+    """The level that was asked for: "basic", "strict" or "off"."""
+    commands: str
+    """The level at which commands run, or "refused" if "strict" cannot be enforced."""
+    runtimes: str
+    """The level at which ONNX models and WebAssembly modules run."""
+    obstacle: str
+    """The reason that this machine cannot enforce the level in full; empty if it can."""
+
+
 class DaemonStatus(DaemonIdentity):
     """The identity, health and load of a daemon, as shown by `meshd status`."""
 
@@ -229,6 +242,8 @@ class DaemonStatus(DaemonIdentity):
     """State of the flight recorder; null unless the daemon was started with `--record`."""
     warnings: list[str]
     """Warnings about outdated orbital elements."""
+    sandbox: SandboxStatus
+    """The sandbox of the jobs that run on this node."""
     problems: list[Problem]
     """Problems that the daemon's owner should fix."""
     drained: bool

@@ -45,7 +45,7 @@ async def model_worker_with(
         await _fetch(context, wanted, source)
         with context.blobs.using(*names) as paths:
             named = dict(zip(files, paths, strict=True))
-            async with open_model_worker(context.home / FOLDER, named) as worker:
+            async with open_model_worker(context.home / FOLDER, named, context.sandbox) as worker:
                 yield worker
     finally:
         release_blobs(context, wanted)

@@ -85,7 +85,7 @@ def _usable_beacons(context: DaemonContext, spec: JobSpec) -> dict[NodeId, Beaco
     }
     # A node that refuses remote jobs advertises no kinds, but still runs its own jobs.
     if context.me in beacons and not context.config.accepts_remote_jobs:
-        beacons[context.me] = replace(beacons[context.me], kinds=context.config.kinds)
+        beacons[context.me] = replace(beacons[context.me], kinds=context.node.config.work.kinds)
     return beacons
 
 
@@ -108,6 +108,8 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
         if able >= copies:
             continue
         hint = "; start one with --allow-command" if kind == "command" else ""
+        if hint and context.sandbox.enforcement.commands == "refused":
+            hint += "; this node takes none, because it cannot enforce --sandbox strict"
         message = f"{able} of the {len(beacons)} nodes known here run work of kind {kind!r}"
         if able:
             hint = f", and verify = {spec.verify!r} asks for {copies}"

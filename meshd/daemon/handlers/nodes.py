@@ -26,6 +26,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
 from meshd.daemon.handlers.power import own_supply, reserve_of, sunlight_at
 from meshd.daemon.problems import problems_of, store_problem
+from meshd.daemon.sandbox import runnable_kinds, sandbox_status
 from meshd.daemon.security import trust_status
 from meshd.daemon.sky_rules import describe_rules
 from meshd.distribution import installed_version
@@ -100,7 +101,8 @@ class NodesApi:
             trust=trust_status(node.trust),
             emulate_light=config.emulate_light,
             slots=config.slots,
-            kinds=list(config.kinds),
+            kinds=list(runnable_kinds(config, context.sandbox)),
+            sandbox=sandbox_status(context.sandbox),
             accepts_remote_jobs=config.accepts_remote_jobs,
             running=runs.count(RunState.RUNNING),
             queued=runs.count(RunState.QUEUED) + runs.count(RunState.FETCHING),

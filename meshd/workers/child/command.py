@@ -22,6 +22,7 @@ from meshd.workers.child.process_tree import ProcessTree
 from meshd.workers.child.python_command import open_stdin, python_program
 from meshd.workers.child.run_folder import RunFolder, is_program
 from meshd.workers.child.watch import SAMPLE_S, FileWatch, MemoryWatch
+from meshd.workers.sandbox.confinement import Confinement, confining
 from protocols.errors import MeshError
 
 _SWEEPS_MAX = 500
@@ -40,7 +41,17 @@ _SWEEP_S = 0.002
 """Delay between killing a command's leftover processes and reaping them."""
 
 
-def run(shard: RunShard, folder: RunFolder, target: Path, files: FileWatch) -> None:
+_DENIALS = ("Permission denied", "Read-only file system", "Operation not permitted")
+"""The errors with which the sandbox stops a command, as programs print them."""
+
+
+def run(
+    shard: RunShard,
+    folder: RunFolder,
+    target: Path,
+    files: FileWatch,
+    confinement: Confinement | None,
+) -> None:
     """Run a shard's command in `folder` with stdout sent to `target`, then kill any leftovers.
 
     Raises:
@@ -56,12 +67,14 @@ def run(shard: RunShard, folder: RunFolder, target: Path, files: FileWatch) -> N
             target.open("wb") as stdout,
             folder.stderr.open("wb") as stderr,
         ):
-            process = _spawn(shard, folder.work, stdin.fileno(), stdout.fileno(), stderr.fileno())
+            streams = (stdin.fileno(), stdout.fileno(), stderr.fileno())
+            with confining(confinement, streams) as confine:
+                process = _spawn(shard, folder.work, streams, confine)
     except (OSError, subprocess.SubprocessError, ValueError) as error:
         message = f"cannot run {shard.command[0]!r}: {error}"
         if isinstance(error, FileNotFoundError):
             message += "; the node lacks the interpreter that the program names"
-        raise MeshError("command-failed", message) from None
+        raise _failure(message, confinement) from None
     try:
         status = _supervise(process, MemoryWatch(shard.memory_bytes), files)
     finally:
@@ -70,7 +83,15 @@ def run(shard: RunShard, folder: RunFolder, target: Path, files: FileWatch) -> N
         process.wait()
         kill_descendants()
     if status:
-        raise MeshError("command-failed", _reason(status) + folder.stderr_tail())
+        raise _failure(_reason(status) + folder.stderr_tail(), confinement)
+
+
+def _failure(message: str, confinement: Confinement | None) -> MeshError:
+    """Return the error of a failed command, which names the sandbox if that may be the cause."""
+    if confinement is not None and any(denial in message for denial in _DENIALS):
+        level = "strict" if confinement.strict else "basic"
+        message += f" (the node runs commands with --sandbox {level})"
+    return MeshError("command-failed", message)
 
 
 def _supervise(process: subprocess.Popen[bytes], memory: MemoryWatch, files: FileWatch) -> int:
@@ -136,9 +157,15 @@ def kill_descendants() -> None:
 
 
 def _spawn(
-    shard: RunShard, folder: Path, stdin: int, stdout: int, stderr: int
+    shard: RunShard, folder: Path, streams: tuple[int, int, int], confine: Callable[[], None]
 ) -> subprocess.Popen[bytes]:
-    """Start the command in a process group of its own, under its rlimits."""
+    """Start the command in a process group of its own, in its sandbox and under its rlimits."""
+
+    def restrict() -> None:
+        confine()
+        limits.apply(rlimits)
+
+    stdin, stdout, stderr = streams
     rlimits = limits.for_command(shard)
     environment = limits.environment(folder) | shard.options.env
     return subprocess.Popen(
@@ -150,7 +177,7 @@ def _spawn(
         env=environment,
         process_group=0,
         # `preexec_fn` is safe here: no other thread holds a lock that this function needs.
-        preexec_fn=lambda: limits.apply(rlimits),
+        preexec_fn=restrict,
     )
 
 

@@ -8,30 +8,46 @@ from __future__ import annotations
 
 import os
 import queue
+import shutil
+import socket
 import sys
 import threading
 import time
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from dataclasses import replace
+from functools import cached_property
 from pathlib import Path
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 import msgspec
 from msgspec import UNSET
 
-from meshd.core import ShardFinished
+from meshd.core import RunShard, ShardFinished
 from meshd.workers.child import command, limits
-from meshd.workers.child.onnx import OnnxRunner, choose_accelerators
 from meshd.workers.child.out_files import pack_out_files
 from meshd.workers.child.run_folder import RUN_FOLDER, RunFolder
 from meshd.workers.child.shard_blobs import ShardBlobs
-from meshd.workers.child.sketch import sketch_of
-from meshd.workers.child.wasm import WasmRunner
+from meshd.workers.child.staging import run_staged
 from meshd.workers.child.watch import FileWatch
-from meshd.workers.pipe import READY, Assignment, encode_message, read_assignments
+from meshd.workers.pipe import (
+    BROKER_OPTION,
+    COMMANDS_OPTION,
+    READY,
+    Assignment,
+    encode_message,
+    read_assignments,
+)
+from meshd.workers.sandbox.opened import DaemonFiles
 from protocols.bounds import PUSHED_BYTES_MAX
 from protocols.errors import MeshError
 from protocols.jobspec import CPU
+
+if TYPE_CHECKING:
+    from wasmtime import Module
+    from wasmtime.component import Component
+
+    from meshd.workers.child.onnx import OnnxRunner
+    from meshd.workers.child.wasm import WasmRunner
 
 MESSAGE_CHARS_MAX = 1000
 """Maximum length of a failed shard's error message. A longer message keeps only its end."""
@@ -43,12 +59,18 @@ def main() -> None:
     # Reply on a copy of stdout and send descriptor 1 to stderr, so prints cannot corrupt replies.
     stdout = os.fdopen(os.dup(1), "wb")
     os.dup2(2, 1)
-    worker = Worker(Path.cwd())
+    is_confined = sys.argv[1:2] == [BROKER_OPTION]
+    files = DaemonFiles(socket.socket(fileno=int(sys.argv[2])) if is_confined else None)
+    worker = Worker(Path.cwd(), files)
+    worker.clear_leftovers()
+    if COMMANDS_OPTION not in sys.argv:
+        worker.load_runtimes()
     assignments: queue.SimpleQueue[Assignment] = queue.SimpleQueue()
     _send(stdout, ShardFinished("", READY))
     threading.Thread(target=_read_stdin, args=(assignments,), daemon=True).start()
     while True:
-        _send(stdout, worker.run(assignments.get()))
+        task = assignments.get()
+        _send(stdout, run_staged(worker.run, task, files) if is_confined else worker.run(task))
 
 
 def _send(stdout: BinaryIO, finished: ShardFinished) -> None:
@@ -76,10 +98,29 @@ def _read_stdin(assignments: queue.SimpleQueue[Assignment]) -> None:
 class Worker:
     """Runs one shard at a time, and caches recently used models and WebAssembly modules."""
 
-    def __init__(self, scratch: Path) -> None:
+    def __init__(self, scratch: Path, files: DaemonFiles) -> None:
         self._run_folder = RunFolder(scratch / RUN_FOLDER)
-        self._models = OnnxRunner()
-        self._modules = WasmRunner()
+        self._files = files
+
+    def clear_leftovers(self) -> None:
+        """Remove the files that a program of a killed worker has made hard to delete."""
+        self._run_folder.clear()
+
+    def load_runtimes(self) -> None:
+        """Import onnxruntime and wasmtime now, so that no shard's limits have to cover that."""
+        _ = self._models, self._modules
+
+    @cached_property
+    def _models(self) -> OnnxRunner:
+        from meshd.workers.child.onnx import OnnxRunner  # a small worker forks commands faster
+
+        return OnnxRunner()
+
+    @cached_property
+    def _modules(self) -> WasmRunner:
+        from meshd.workers.child.wasm import WasmRunner
+
+        return WasmRunner()
 
     def run(self, assignment: Assignment) -> ShardFinished:
         """Run a shard and return its result, with an error code if it failed.
@@ -88,7 +129,7 @@ class Worker:
         """
         shard = assignment.shard
         output = Path(assignment.output)
-        blobs = ShardBlobs(assignment.files, shard.options.parts)
+        blobs = ShardBlobs(assignment.files, shard.options.parts, self._files)
         begun = time.perf_counter_ns()
         finished = ShardFinished(shard.run, "ok")
         try:
@@ -114,6 +155,9 @@ class Worker:
         return finished
 
     def _run_model(self, assignment: Assignment, blobs: ShardBlobs) -> ShardFinished:
+        from meshd.workers.child.onnx import choose_accelerators
+        from meshd.workers.child.sketch import sketch_of
+
         shard = assignment.shard
         folder = self._run_folder.folder
         model = shard.model
@@ -146,18 +190,32 @@ class Worker:
         files = FileWatch(shard, folder, output)
         try:
             if shard.kind == "command":
-                command.run(shard, folder, output, files)
-            elif shard.model is None:
-                raise MeshError("bad-module", "a wasm shard needs a module")
+                command.run(shard, folder, output, files, assignment.confinement)
             else:
-                source = blobs.whole(shard.model, folder.folder)
-                module = self._modules.load(shard, source, assignment.compiled)
+                module = self._load_module(shard, blobs, assignment.compiled)
                 self._modules.run(module, shard, folder, output, files)
         finally:
             files.finish()  # a limit takes precedence over the failure that it caused
         folder.collect(output)
         folder.out_archive.unlink(missing_ok=True)
         pack_out_files(folder)
+
+    def _load_module(
+        self, shard: RunShard, blobs: ShardBlobs, compiled: str | None
+    ) -> Module | Component:
+        """Return a shard's WebAssembly module, reading its files only if it is not in memory."""
+        if shard.model is None:
+            raise MeshError("bad-module", "a wasm shard needs a module")
+        if (module := self._modules.loaded(shard)) is not None:
+            return module
+        folder = self._run_folder.folder
+        source = blobs.whole(shard.model, folder)
+        if compiled is not None and not self._files.are_visible:
+            copy = folder / "compiled"
+            with suppress(OSError), self._files.read(compiled) as code, copy.open("wb") as file:
+                shutil.copyfileobj(code, file)  # if this fails, `load` reports `UNLOADABLE`
+            compiled = str(copy)
+        return self._modules.load(shard, source, compiled)
 
 
 if __name__ == "__main__":

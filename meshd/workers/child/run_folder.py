@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shutil
 import stat
@@ -125,8 +126,10 @@ class RunFolder:
         """Delete the run's files. The standard folders stay, since removing one can take 4 ms."""
         try:
             _clear(str(self.folder), {"work": {name: {} for name in RESERVED_NAMES}})
-        except OSError:
-            shutil.rmtree(self.folder, ignore_errors=True)
+        except (OSError, RecursionError):
+            # Links that stayed in place could redirect the files of the next run.
+            with contextlib.suppress(OSError):
+                self.folder.rename(self.folder.with_name(f"undeletable-{os.urandom(8).hex()}"))
 
     def collect(self, target: Path) -> None:
         """Copy `out/result`, if it is a regular file, over the program's stdout in `target`."""
@@ -161,7 +164,8 @@ def _clear(folder: str, kept: dict[str, Any]) -> None:
             _clear(entry.path, kept[entry.name])
         elif stat.S_ISDIR(mode):
             Path(entry).chmod(0o700)
-            shutil.rmtree(entry)
+            _clear(entry.path, {})
+            Path(entry).rmdir()
         else:
             Path(entry).unlink()
 

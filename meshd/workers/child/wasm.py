@@ -98,17 +98,18 @@ class WasmRunner:
         self._modules = {counted: ModelCache[Module | Component]() for counted in (False, True)}
         self._alarm = _Alarm()
 
+    def loaded(self, shard: RunShard) -> Module | Component | None:
+        """Return a shard's module if it is still in memory, or else None."""
+        return self._modules[shard.fuel > 0].get(shard.model)
+
     def load(self, shard: RunShard, source: Path, compiled: str | None) -> Module | Component:
-        """Return a shard's module: from memory, from its machine code, or by compiling `source`.
+        """Load a shard's module from its machine code, or by compiling `source`, and keep it.
 
         Raises:
             MeshError: "bad-module", or `UNLOADABLE` if the file `compiled` does not suit this CPU.
         """
         engine = _engine(shard.fuel > 0)
         modules = self._modules[shard.fuel > 0]
-        module = modules.get(shard.model)
-        if module is not None:
-            return module
         if compiled is None:
             with limits.memory(shard.memory_bytes):
                 module = _checked(_compile, engine, source.read_bytes())

@@ -1,0 +1,38 @@
+"""Connects a daemon to the sandbox of its workers, and reports what that sandbox enforces."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from meshd.adapters.home_age import mark_if_new
+from meshd.api.schema import SandboxStatus
+from meshd.api.socket_path import outside_folders
+from meshd.config import Config
+from meshd.workers.sandbox.policy import Sandbox
+
+
+@contextmanager
+def hidden_from_jobs(home: Path, sandbox: Sandbox) -> Iterator[None]:
+    """Hide a locked home and its control socket from jobs while its daemon runs.
+
+    Raises:
+        MeshError: If the home cannot be written, or the control socket has no private folder.
+    """
+    mark_if_new(home)
+    sandbox.hide(*outside_folders(home))
+    with sandbox.hiding_home(home):
+        yield
+
+
+def runnable_kinds(config: Config, sandbox: Sandbox) -> tuple[str, ...]:
+    """Return the kinds of shard that a daemon accepts: no commands if `strict` is unenforceable."""
+    is_refused = sandbox.enforcement.commands == "refused"
+    return tuple(kind for kind in config.kinds if not (is_refused and kind == "command"))
+
+
+def sandbox_status(sandbox: Sandbox) -> SandboxStatus:
+    """Return the level that was asked for, and the levels that are in force."""
+    actual = sandbox.enforcement
+    return SandboxStatus(sandbox.level, actual.commands, actual.runtimes, actual.obstacle)

@@ -1,0 +1,21 @@
+"""Confines commands, ONNX models and WebAssembly modules, without needing root.
+
+Read `policy.py` first, then `confinement.py`.
+
+| file                 | purpose                                                                 |
+|----------------------|-------------------------------------------------------------------------|
+| `policy.py`          | decides, in the daemon, what each process may reach at each level       |
+| `support.py`         | finds out which levels this machine's kernel can enforce                |
+| `confinement.py`     | describes what one process may reach, and applies that description      |
+| `mounts.py`          | hides folders and makes others read-only, in a private mount namespace  |
+| `namespace_cache.py` | keeps a worker's mount namespace from one command to the next           |
+| `landlock.py`        | denies access to all files that are not granted                         |
+| `seccomp.py`         | denies the system calls that reach the network                          |
+| `syscalls.py`        | calls the Linux functions that Python does not wrap                     |
+| `launcher.py`        | confines a new worker process before it loads its libraries             |
+| `broker.py`          | opens files in the daemon on behalf of a confined worker                |
+| `opened.py`          | asks the broker for a file, in a confined worker                        |
+| `peers.py`           | finds out whether a client of the control socket descends from a worker |
+
+Worker processes import this package and must start quickly, so this file imports nothing.
+"""
