@@ -341,7 +341,14 @@ def _run(module: Module | Component, shard: RunShard, folder: RunFolder, target:
 
 
 def _start_module(module: Module, store: Store) -> None:
-    start = _linker(store.engine).instantiate(store, module).exports(store).get("_start")
+    # A linker finds one export by name. `Instance.exports` wraps them all, which takes 0.3 s for a
+    # module that has 2,500.
+    exports = wasmtime.Linker(store.engine)
+    exports.define_instance(store, PROGRAM, _linker(store.engine).instantiate(store, module))
+    try:
+        start = exports.get(store, PROGRAM, "_start")
+    except WasmtimeError:
+        raise MeshError("bad-module", _NO_START) from None
     if not isinstance(start, wasmtime.Func):
         raise MeshError("bad-module", _NO_START)
     start(store)
