@@ -37,6 +37,10 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The daemon stopped before it had responded.",
             "Restart it and repeat the command; it resumes its work.",
         ),
+        "draining": (
+            "The node is drained or is shutting down, so it accepts no work.",
+            "Run `meshd undrain` on it, or wait until it has restarted.",
+        ),
         "cannot-restart": (
             "The daemon is already stopping, or shares its process with others, as in the demo.",
             "Wait until it has stopped and run `meshd up`, or restart the demo.",

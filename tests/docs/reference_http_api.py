@@ -48,6 +48,7 @@ PATH_PARAMETERS = {
     "model": "Name of the served model.",
     "number": "The letter's number in the mailbox.",
     "service": "Name of the service.",
+    "invitation": "Public id of the invitation, as in the `Join` message.",
 }
 """Descriptions of the parameters in URL paths, which belong to no record and have no docstring."""
 

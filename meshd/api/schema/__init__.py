@@ -47,6 +47,7 @@ from meshd.api.schema.daemon import (
     TrustStatus,
     UndrainAnswer,
 )
+from meshd.api.schema.invitations import InvitationAnswer, InvitationReply, InvitationUpdate
 from meshd.api.schema.letters import (
     LetterState,
     LetterTakenAnswer,
@@ -115,6 +116,9 @@ __all__ = [
     "FaultRequest",
     "FetchReport",
     "FollowRequest",
+    "InvitationAnswer",
+    "InvitationReply",
+    "InvitationUpdate",
     "JsonObject",
     "KeepBlobAnswer",
     "KeepBlobRequest",
