@@ -41,6 +41,10 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The node is drained or is shutting down, so it accepts no work.",
             "Run `meshd undrain` on it, or wait until it has restarted.",
         ),
+        "not-started": (
+            "The daemon exited during its start without reporting an error.",
+            "Read `daemon.log` in its home, or run `meshd up` in the foreground.",
+        ),
         "cannot-restart": (
             "The daemon is already stopping, or shares its process with others, as in the demo.",
             "Wait until it has stopped and run `meshd up`, or restart the demo.",
