@@ -26,6 +26,7 @@ from meshd.demo.fleet import HeldClock, open_fleet
 from meshd.sky import find_city
 from meshd.watchdog import Watchdog
 from meshd.workers.pool import WorkerPool
+from meshd.workers.sandbox.policy import Sandbox
 from protocols.errors import MeshError
 from protocols.jobspec import RegionSpec
 from protocols.types import HOUR
@@ -83,7 +84,7 @@ async def _run(place: str, tell: Tell) -> RegionFacts:
         constellation="iridium", stations=(city,), epoch=EPOCH, speed=SPEED, allow_command=True
     )
     clock = HeldClock(parse_instant(EPOCH), SPEED)
-    shared = DaemonEnvironment(clock, WorkerPool())
+    shared = DaemonEnvironment(clock, WorkerPool(sandbox=Sandbox("basic")))
     async with trio.open_nursery() as nursery, open_fleet(shared) as fleet:
         await nursery.start(shared.pool.run)
         await shared.pool.start_all()

@@ -33,6 +33,7 @@ from meshd.examples import DIGITS
 from meshd.models.package import ModelPackage, package_onnx
 from meshd.sky import find_city
 from meshd.workers.pool import WorkerPool
+from meshd.workers.sandbox.policy import Sandbox
 from protocols.errors import MeshError
 from protocols.types import MINUTE
 
@@ -107,7 +108,8 @@ async def _mesh(
     """
     clock = HeldClock(parse_instant(EPOCH), config.speed)
     try:
-        async with open_fleet(DaemonEnvironment(clock, WorkerPool())) as fleet:
+        pool = WorkerPool(sandbox=Sandbox("basic"))
+        async with open_fleet(DaemonEnvironment(clock, pool)) as fleet:
             await start_daemons(fleet, config, tell, choose=choose)
             await fleet.release(clock)
             yield fleet

@@ -194,7 +194,9 @@ def test_a_run_finds_nothing_of_the_one_before(alone: Path, tmp_path: Path) -> N
     (tmp_path / "kept").touch()
     litter = f"rmdir in; ln -s {tmp_path} in; mkdir -p out/a/b; touch x ../y files/z; chmod 0 out/a"
     job = Job(command=("sh", "-c", f"find .. | sort | xargs; {litter}"), shards=8)
-    clean = b".. ../stdin ../work ../work/files ../work/in ../work/out\n"
+    clean = b".. ../work ../work/files ../work/in ../work/out\n"
+    if Mesh(alone).status()["sandbox"]["commands"] == "off":  # a sandbox hides the worker's files
+        clean = clean.replace(b".. ", b".. ../stdin ")
     assert Mesh(alone).run(job) == 8 * [clean]
     assert (tmp_path / "kept").exists()
 

@@ -106,6 +106,22 @@ seen.append(command(f"echo > {key}"))
     assert observe("strict", program) == [True, False, False]
 
 
+@pytest.mark.parametrize("level", ["basic", "strict"])
+def test_the_sandbox_works_inside_that_of_a_systemd_user_unit(observe, level: str) -> None:
+    program = """
+from meshd.workers.sandbox import mounts, syscalls
+mounts.enter_namespace("user")  # PrivateUsers, ProtectSystem=strict, NoNewPrivileges
+writable = [(str(path), "writable") for path in ("/proc", base, home)]
+mounts.apply_mounts(mounts.plan_mounts([("/", "read-only"), *writable]))
+syscalls.drop_privileges(0)
+seen.append(sandbox.enforcement.obstacle)
+seen.append(command("touch new"))
+seen.append(command(f"grep -q made {key}"))
+seen.append(worker("open('new', 'w')"))
+"""
+    assert observe(level, program) == ["", True, False, True]
+
+
 def test_commands_follow_a_new_folder_and_stop_when_the_home_moves(observe) -> None:
     program = """
 seen.append(command("touch first"))
