@@ -21,7 +21,7 @@ from meshd.jobfiles.read import check_job
 from meshd.jobfiles.schema import Placement, Region
 from meshd.names import did_you_mean
 from meshd.python_version import python_version
-from protocols.errors import MeshError
+from protocols.errors import InputError, MeshError
 from protocols.jobspec import Limits
 
 if TYPE_CHECKING:
@@ -153,6 +153,8 @@ def _job_document(options: dict[str, Any]) -> dict[str, Any]:
     limits = {"memory_mb": MEMORY_MB, "wall_s": WALL_S} | _changed(given.pop("limits", Limits()))
     placement |= {name: given.pop(name) for name in Placement.__struct_fields__ if name in given}
     limits |= {name: given.pop(name) for name in _LIMITS if name in given}
+    if limits.get("checkpoint_s"):
+        raise InputError("bad-job-file", "a worker saves no checkpoints: remove checkpoint_s")
     script = Path(sys.argv[0]).stem if sys.argv and sys.argv[0].endswith(".py") else "python"
     defaults = {"name": script[:80], "estimate_s": min(ESTIMATE_S, _number(limits["wall_s"]))}
     fixed = {"kind": "command", "command": ["python3"], "deadline_s": DEADLINE_S, "guardians": 1}

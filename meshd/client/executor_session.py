@@ -357,7 +357,7 @@ def _unpickled(
         parts += value
     try:
         return pickle.loads(parts or value), None
-    except Exception as error:  # noqa: BLE001 (unpickling runs the user's code)
+    except BaseException as error:  # noqa: BLE001 (unpickling runs the user's code)
         error.add_note(f"The call returned on node {node}, but its result cannot be loaded here.")
         return None, error
 

@@ -71,11 +71,16 @@ class JobStore:
         return list(self.jobs.values())
 
     def forget_oldest(self) -> list[Effect]:
-        """Evict the job that ended first, if `ENDED_MAX` ended jobs are stored."""
+        """Evict the job that ended first, if `ENDED_MAX` ended jobs are stored.
+
+        The jobs of executors' workers go before all others: they are many, and have no results.
+        """
         if len(self.jobs) - len(self.running) < ENDED_MAX:
             return []
         ended = (job for job in self.jobs.values() if not job.running)
-        return self.drop(min(ended, key=lambda job: (job.row.ended_at, job.name)))
+        return self.drop(
+            min(ended, key=lambda job: (not job.row.spec.piped, job.row.ended_at, job.name))
+        )
 
     def next_deadline(self) -> Instant | None:
         return min((job.next_deadline() for job in self.running.values()), default=None)

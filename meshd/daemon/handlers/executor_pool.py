@@ -53,6 +53,9 @@ RELEASE_S = 3.0
 LAST_BYTES_S = 30.0
 """Time for which a worker's last answers may still arrive after its shard has ended."""
 
+ATTACH_S = 60.0
+"""Time within which the client must connect to the pipe of a worker that has started."""
+
 AVOID_S = 30.0
 """Time for which a node on which a worker could not start is used only if no other qualifies."""
 
@@ -232,7 +235,9 @@ class ExecutorPool:
         if row.epoch != worker.epoch or row.holder != worker.node:
             return "worker-lost", "its node failed, or took the slot back", False
         if error:
-            return error.code, error.message, False
+            return "worker-lost", error.message, False
+        if not worker.is_attached and now > worker.started_at + ATTACH_S:
+            return "time-out", f"the client did not connect to it within {ATTACH_S:g} s", False
         if reason := self._position_fault(worker, 1e-3):
             return "worker-lost", f"its node no longer qualifies: {reason}", False
         return None
