@@ -359,7 +359,7 @@ class Daemon:
             await self._start_links(nursery)
             self.api = api = DaemonApi(self.context, self.links, self.invitations, self.restarter)
             self.driver.on_notification = api.events.on_notification
-            executor = PipedShards(self.context, self.executor, lambda: api.applications.streams)
+            executor = PipedShards(self.context, self.executor, api.applications)
             ports = NodePorts(
                 clock=self.shared.node_clock(self),
                 links=self.links,

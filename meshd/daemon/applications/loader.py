@@ -18,6 +18,7 @@ if TYPE_CHECKING:
     from meshd.daemon.applications.serving import Serving
     from meshd.daemon.applications.streams import MeshStream, MeshStreams
     from meshd.daemon.applications.tunnel_exit import TunnelExit
+    from meshd.daemon.applications.worker_pipe import WorkerPipe
     from protocols.stream import Target
 
 FORWARDS_FILE = "forwards.json"
@@ -32,7 +33,7 @@ class Applications:
     """
 
     nursery: trio.Nursery
-    on_worker_stream: Callable[[MeshStream, str], None]
+    on_worker_stream: Callable[[MeshStream | WorkerPipe, str], None]
     """The callback that takes the stream of an executor's worker, given the id of its run."""
 
     def __init__(self, context: DaemonContext) -> None:

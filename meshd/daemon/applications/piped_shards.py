@@ -2,7 +2,8 @@
 
 The standard input of a piped shard is a Unix socket to its daemon. Once the program has started,
 the daemon opens a stream to the coordinator of the shard's job and relays both directions. When the
-stream ends or times out, the daemon closes the socket, on which the program exits.
+stream ends or times out, the daemon closes the socket, on which the program exits. If the
+coordinator is this daemon, it takes the pipe itself in place of a stream.
 """
 
 from __future__ import annotations
@@ -11,7 +12,6 @@ import dataclasses
 import itertools
 import math
 import socket
-from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -20,22 +20,21 @@ import trio
 from msgspec.structs import replace
 
 from meshd.api.socket_path import fits_a_socket
-from meshd.core import BlobFailed, BlobStored, BlobUnwanted, BlobWanted, RunShard, ShardFinished
+from meshd.core import RunShard, ShardFinished
 from meshd.core.ports import ExecutorPort
+from meshd.daemon.applications.loader import Applications
 from meshd.daemon.applications.tasks import task_group
+from meshd.daemon.applications.worker_pipe import WorkerPipe
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.driver import Notification
-from meshd.executor.fetches import FetchSplitter
-from meshd.executor.worker.frames import HEADER, FrameKind, raw_frame
-from meshd.jobs.shard_runner import FETCH_NS, RunState
+from meshd.jobs.shard_runner import RunState
 from meshd.workers.scratch import scratch_folder
 from protocols.errors import MeshError
 from protocols.jobspec import PIPE_VARIABLE
-from protocols.stream import SEGMENT_BYTES_MAX, Target
-from protocols.types import Cid, NodeId
+from protocols.stream import Target
+from protocols.types import NodeId
 
 if TYPE_CHECKING:
-    from meshd.daemon.applications.streams import MeshStream, MeshStreams
+    from meshd.daemon.applications.streams import MeshStream
 
 EXIT_S = 2.0
 """Time that a program has to exit after its pipe has been closed, before it is killed."""
@@ -43,22 +42,16 @@ EXIT_S = 2.0
 _POLL_S = 1.0
 """Interval at which a shard that has not connected yet is checked for having ended."""
 
-_BLOB_CHUNK_BYTES = 1 << 20
-"""Size of the pieces in which a stored value is copied from the blob store to a pipe."""
-
-_BROKEN = (trio.BrokenResourceError, trio.ClosedResourceError)
-"""The exceptions that trio raises when a local socket has been reset or closed."""
-
 
 class PipedShards:
     """An `ExecutorPort` that gives each piped shard a socket, and passes all shards on."""
 
     def __init__(
-        self, context: DaemonContext, executor: ExecutorPort, streams: Callable[[], MeshStreams]
+        self, context: DaemonContext, executor: ExecutorPort, applications: Applications
     ) -> None:
         self._context = context
         self._executor = executor
-        self._streams = streams
+        self._applications = applications
         self._cleanup = ExitStack()
         self._folder: Path | None = None
         self._numbers = itertools.count()
@@ -114,10 +107,17 @@ class PipedShards:
                 return
             async with pipe:
                 if (coordinator := self._coordinator_of(run)) is not None:
-                    stream = self._streams().open(coordinator, Target("worker", run))
-                    await _Relay(self._context, pipe, stream).run()
+                    await self._join(run, WorkerPipe(self._context, pipe, coordinator))
         await trio.sleep(EXIT_S)
         self._executor.stop(run)
+
+    async def _join(self, run: str, pipe: WorkerPipe) -> None:
+        """Offer a worker's pipe to its caller's daemon, and return when that has released it."""
+        if pipe.node == self._context.me:  # A loopback stream would double the cost of a call.
+            self._applications.on_worker_stream(pipe, run)
+            await pipe.is_reset.wait()
+        else:
+            await _relay(pipe, self._applications.streams.open(pipe.node, Target("worker", run)))
 
     async def _accept(self, run: str, listener: socket.socket) -> trio.SocketStream | None:
         """Wait for a shard's program to be connected, or return None if the shard ends first."""
@@ -132,74 +132,27 @@ class PipedShards:
         return pipe
 
 
-class _Relay:
-    """Copies frames between a worker's pipe and its stream, and adds the stored values.
+async def _relay(pipe: WorkerPipe, stream: MeshStream) -> None:
+    """Copy bytes between a worker's pipe and its stream, until the stream is reset or closed.
 
-    A `FETCH` frame from the caller names a blob. The relay fetches it unless this node has it, and
-    appends its bytes, so each value crosses the mesh once for each node and not for each worker.
+    Raises:
+        MeshError: The error with which the stream was reset.
     """
 
-    def __init__(self, context: DaemonContext, pipe: trio.SocketStream, stream: MeshStream) -> None:
-        self._context = context
-        self._pipe = pipe
-        self._stream = stream
+    async def to_caller() -> None:
+        while data := await pipe.receive_some():
+            await stream.send_all(data)
+        stream.send_eof()
 
-    async def run(self) -> None:
-        """Relay until the stream is reset, which raises `MeshError`, or has been closed."""
-        try:
-            async with task_group() as tasks:
-                tasks.start_soon(self._to_caller)
-                tasks.start_soon(self._to_worker)
-                await self._stream.wait_closed()
-                tasks.cancel_scope.cancel()
-        finally:
-            self._stream.reset(MeshError("stream-closed", "the worker's node closed its pipe"))
+    async def to_worker() -> None:
+        while data := await stream.receive_some():
+            await pipe.send_all(data)
 
-    async def _to_caller(self) -> None:
-        with suppress(*_BROKEN):  # The program has exited with unread input.
-            while data := await self._pipe.receive_some(SEGMENT_BYTES_MAX):
-                await self._stream.send_all(bytes(data))
-        self._stream.send_eof()
-
-    async def _to_worker(self) -> None:
-        with suppress(*_BROKEN):  # `_to_caller` reports the program's exit.
-            splitter = FetchSplitter()
-            while data := await self._stream.receive_some():
-                for piece, cid in splitter.feed(data):
-                    await self._pipe.send_all(piece)
-                    if cid is not None:
-                        await self._send_blob(cid)
-            await self._pipe.send_eof()
-
-    async def _send_blob(self, cid: Cid) -> None:
-        blobs = self._context.blobs
-        driver = self._context.driver
-
-        def concerned(notification: Notification) -> bool:
-            return isinstance(notification, BlobFailed | BlobStored) and notification.cid == cid
-
-        is_pinned = True
-        with driver.subscribe(concerned) as subscription:
-            try:
-                driver.post(BlobWanted(cid, self._stream.node, FETCH_NS))
-                while (size := blobs.size(cid)) is None:
-                    if isinstance(end := await subscription.next(), BlobFailed):
-                        is_pinned = False
-                        message = f"the node cannot fetch the stored value {cid} [{end.code}]"
-                        return await self._pipe.send_all(
-                            raw_frame(FrameKind.NO_BLOB, message.encode())
-                        )
-                await self._copy_blob(cid, size)
-            finally:
-                if is_pinned:
-                    driver.post(BlobUnwanted(cid))
-
-    async def _copy_blob(self, cid: Cid, size: int) -> None:
-        read = self._context.blobs.read
-        await self._pipe.send_all(HEADER.pack(FrameKind.BLOB, size))
-        for offset in range(0, size, _BLOB_CHUNK_BYTES):
-            length = min(_BLOB_CHUNK_BYTES, size - offset)
-            data = await trio.to_thread.run_sync(read, cid, offset, length)
-            if data is None or len(data) != length:
-                raise MeshError("blob-missing", f"the blob {cid} was removed while being read")
-            await self._pipe.send_all(data)
+    try:
+        async with task_group() as tasks:
+            tasks.start_soon(to_caller)
+            tasks.start_soon(to_worker)
+            await stream.wait_closed()
+            tasks.cancel_scope.cancel()
+    finally:
+        stream.reset(MeshError("stream-closed", "the worker's node closed its pipe"))

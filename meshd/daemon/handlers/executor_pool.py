@@ -34,6 +34,7 @@ from protocols.types import SECOND, Cid, JobId, NodeId
 
 if TYPE_CHECKING:
     from meshd.daemon.applications.streams import MeshStream
+    from meshd.daemon.applications.worker_pipe import WorkerPipe
 
 TICK_S = 0.1
 """Interval at which the workers' jobs are checked."""
@@ -79,7 +80,8 @@ class PlacedWorker:
     submitted_at: float
     node: NodeId | None = None
     """The node that runs the worker. Before it starts, None if there are several choices."""
-    stream: MeshStream | None = None
+    stream: MeshStream | WorkerPipe | None = None
+    """The stream of a worker on another node, or the pipe of one on this node."""
     epoch: int = 0
     """The epoch of the lease under which the worker started."""
     started_at: float = math.inf
@@ -170,7 +172,7 @@ class ExecutorPool:
             self._pinned.remove(cid)
             self._context.driver.post(BlobUnwanted(cid))
 
-    def on_stream(self, stream: MeshStream, run: str) -> bool:
+    def on_stream(self, stream: MeshStream | WorkerPipe, run: str) -> bool:
         """Accept the stream of a worker that has started, and return whether it was expected."""
         for worker in self.workers.values():
             view = self._view(worker)

@@ -25,6 +25,7 @@ from protocols.errors import InputError, MeshError, NotFound
 
 if TYPE_CHECKING:
     from meshd.daemon.applications.streams import MeshStream
+    from meshd.daemon.applications.worker_pipe import WorkerPipe
 
 EXECUTORS_MAX = 64
 """Maximum number of executors that are open on one daemon."""
@@ -117,7 +118,7 @@ class ExecutorsApi:
             raise NotFound("unknown-executor", f"no executor {executor!r} is open on this daemon")
         return self._pools[executor]
 
-    def _on_stream(self, stream: MeshStream, run: str) -> None:
+    def _on_stream(self, stream: MeshStream | WorkerPipe, run: str) -> None:
         pool = self._pools.get(run.partition("-")[0])
         if pool is None or not pool.on_stream(stream, run):
             raise MeshError("unknown-executor", "no executor is waiting for this worker")
