@@ -42,7 +42,12 @@ DEADLINE_S = 604_800.0
 ESTIMATE_S = 30.0
 """Default time for which a node must still qualify, and have power, in order to get a worker."""
 
-_ONE_THREAD = dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS"), "1")
+_ONE_CORE = {
+    "OMP_NUM_THREADS": "1",
+    "OPENBLAS_NUM_THREADS": "1",
+    "MKL_NUM_THREADS": "1",
+    "JOBLIB_MULTIPROCESSING": "0",
+}
 """The default environment of a worker, which keeps numerical libraries within its one slot."""
 
 _LIMITS = ("memory_mb", "scratch_mb", "wall_s")
@@ -148,7 +153,7 @@ def _job_document(options: dict[str, Any]) -> dict[str, Any]:
             given[name] = [given[name]]
     if isinstance(given.get("region"), str):
         given["region"] = {"place": given["region"]}
-    given["env"] = _ONE_THREAD | dict(given.get("env", {}))
+    given["env"] = _ONE_CORE | dict(given.get("env", {}))
     placement = _changed(given.pop("placement", Placement()))
     limits = {"memory_mb": MEMORY_MB, "wall_s": WALL_S} | _changed(given.pop("limits", Limits()))
     placement |= {name: given.pop(name) for name in Placement.__struct_fields__ if name in given}

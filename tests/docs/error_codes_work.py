@@ -214,6 +214,26 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Read the letters at the receiver. The sender retries automatically.",
         ),
     },
+    "Executors": {
+        "worker-lost": (
+            "A call's worker was lost, and the call was bound to it or had no retries left.",
+            "Submit the call again if it is safe to repeat.",
+        ),
+        "worker-killed": (
+            "Three workers died while running the same call.",
+            "Read the reason in the message. If it is a limit, raise `memory_mb` or `wall_s`.",
+        ),
+        "worker-start-failed": (
+            "Three workers in a row died before they were ready.",
+            "Read the reason in the message, and check the initializer and `memory_mb`.",
+        ),
+        "initializer-failed": (
+            "The executor's initializer raised an exception on a worker.",
+            "Read the exception's cause, which has the remote traceback.",
+        ),
+        "unknown-executor": ("The executor is not open on this daemon.", "Open a new one."),
+        "executors-full": ("The daemon has too many open executors.", "Shut one of them down."),
+    },
     "Services": {
         "bad-service": (
             "The name or specification of a service or served model is invalid.",

@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 
 from msgspec.inspect import type_info
 
-from meshd.api import job_schema, schema, serving_schema
+from meshd.api import executor_schema, job_schema, schema, serving_schema
 from meshd.api.openapi import document
 from meshd.api.routes import Operation
 from meshd.daemon.api import OPERATIONS
@@ -16,7 +16,13 @@ from tests.docs.markdown_tables import anchor, code, field_docs, page, table
 
 Json: TypeAlias = dict[str, Any]
 
-RECORDS = vars(scene_schema) | vars(job_schema) | vars(serving_schema) | vars(schema)
+RECORDS = (
+    vars(executor_schema)
+    | vars(scene_schema)
+    | vars(job_schema)
+    | vars(serving_schema)
+    | vars(schema)
+)
 """The combined namespaces of the schema modules, for looking up a record class by name."""
 
 INTRODUCTION = """\

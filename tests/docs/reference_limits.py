@@ -151,6 +151,11 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "bytes",
         ),
     ),
+    "Executors": (
+        Limit("executors on one daemon", "meshd.daemon:EXECUTORS_MAX", "", "executors-full"),
+        Limit("workers of one executor", "meshd.api:WORKERS_MAX"),
+        Limit("workers that one call may kill", "meshd.executor:KILLS_MAX", "", "worker-killed"),
+    ),
     "Blobs": (
         Limit("size of one blob", "protocols:BLOB_BYTES_MAX", "bytes", "blob-too-large"),
         Limit(

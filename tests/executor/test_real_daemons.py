@@ -30,7 +30,7 @@ from tests.patience import HUNG_S, until
 pytestmark = pytest.mark.long
 
 NAMES = ("ann", "ben", "cat")
-"""The daemons. Clients use the first, and the last test kills the last."""
+"""The daemons. Clients use the first, and the grid search kills the last."""
 
 WITHIN_S = 60
 """Timeout, in idle seconds, for the mesh to reach an expected state."""
@@ -271,3 +271,18 @@ def test_grid_search_survives_a_killed_daemon_with_the_result_of_a_local_run(
         assert doomed not in pool.workers
     assert search.best_params_ == local.best_params_
     assert list(search.cv_results_["mean_test_score"]) == list(local.cv_results_["mean_test_score"])
+
+
+@pytest.mark.extended
+def test_worker_is_taken_away_when_its_satellite_leaves_the_region(tmp_path: Path) -> None:
+    # This satellite is over London from 00:05:28 to 00:09:45, which takes 43 s at this speed.
+    orbit = ("--constellation", "iridium", "--satellite", "iridium-4-2")
+    up(tmp_path, "--allow-command", *orbit, "--epoch", "2026-01-01T00:05:30Z", "--speed", "6")
+    try:
+        with pytest.raises(MeshError, match="not over the region before"):
+            Mesh(tmp_path).executor(region="Sydney")
+        with Mesh(tmp_path).executor(1, region="London", retries=0) as pool:
+            error = pool.submit(time.sleep, HUNG_S).exception()
+        assert isinstance(error, WorkerLost) and "over the region" in error.message
+    finally:
+        meshd("down", home=tmp_path)

@@ -353,7 +353,7 @@ class ExecutorPool:
         if now >= self._warn_at and not free:
             self._warn_at = math.inf
             busy = "every slot of the nodes that qualify is in use"
-            message = busy if qualifies else self._refusal(nodes).message
+            message = busy if qualifies else self._reasons(nodes)
             self._report(ExecutorReport("waiting", self.name, message=message))
 
     async def _submit(self, index: int, able: list[Candidate]) -> None:
@@ -383,11 +383,14 @@ class ExecutorPool:
         return PlacementRequest(JobId(""), spec, spec, (0,), self._context.me, busy_nodes=busy)
 
     def _refusal(self, nodes: list[tuple[NodeId, Candidate | str]]) -> MeshError:
+        advice = "pass wait_s to wait longer for one"
+        return MeshError("no-candidates", f"{self._reasons(nodes)}; {advice}")
+
+    def _reasons(self, nodes: list[tuple[NodeId, Candidate | str]]) -> str:
         name_of = self._context.names.name_of
         reasons = [f"{name_of(node)}: {why}" for node, why in nodes if isinstance(why, str)]
         some = "; ".join(reasons[:_REASONS_LISTED])
-        message = f"none of the {len(nodes)} nodes known here can run a worker now ({some})"
-        return MeshError("no-candidates", f"{message}; pass wait_s to wait longer for one")
+        return f"none of the {len(nodes)} nodes known here can run a worker now ({some})"
 
     def _holder_of(self, worker: PlacedWorker) -> NodeId | None:
         view = self._view(worker)
