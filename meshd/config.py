@@ -94,8 +94,8 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     city: Text = ""
     """The ground station that this node runs at, which must be one of `stations`."""
     isl: Text = ""
-    """The policy for inter-satellite links: plus-grid, fitted, nearest or FILE.py:FUNCTION. The
-    default depends on the constellation.
+    """The policy for inter-satellite links: plus-grid, fitted, nearest, lattice or
+    FILE.py:FUNCTION. The default depends on the constellation.
     """
     routing: Text = ""
     """A custom routing rule, as FILE.py:FUNCTION. By default, packets take the route with the

@@ -223,8 +223,8 @@ IslFlag = Annotated[
     Text,
     _flag(
         "--isl",
-        help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, or your "
-        "own as FILE.py:FUNCTION. Default: depends on the constellation.",
+        help="Policy that chooses the inter-satellite links: plus-grid, fitted, nearest, lattice, "
+        "or your own as FILE.py:FUNCTION. Default: depends on the constellation.",
     ),
 ]
 RoutingFlag = Annotated[

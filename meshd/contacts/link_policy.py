@@ -297,6 +297,9 @@ def check_lattice(sky: Sky, policy: LinkPolicy) -> LinkPolicy:
         raise InputError("bad-policy", message)
     if policy.ground == "relays" and not any(shell.relay for shell in sky.shells):
         raise InputError("bad-policy", "ground=relays needs a relay shell, as spacex-odc has")
+    limits = policy.isl_range_max_km, policy.slew_max_deg_s
+    if any(limit is not None and limit <= 0 for limit in limits):
+        raise InputError("bad-policy", "isl_range_max_km and slew_max_deg_s must be greater than 0")
     if policy.acquisition_ns > LATTICE_ACQUISITION_MAX_NS:
         limit_s = LATTICE_ACQUISITION_MAX_NS // SECOND
         message = f"the link policy lattice supports an acquisition time of at most {limit_s} s"

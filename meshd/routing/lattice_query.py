@@ -36,7 +36,7 @@ from protocols.types import HOUR, MILLISECOND, SECOND, Duration, Instant
 LOOKAHEAD_NS = HOUR
 """Time for which the links of a route are followed to find out when they end."""
 
-SEARCHES_MAX = 21_600
+TIMELINE_SEARCHES_MAX = 21_600
 """Maximum number of searches for one timeline of a lattice: six hours of whole seconds."""
 
 FEWEST_HOPS_KM = 1e6
@@ -48,7 +48,7 @@ def check_lattice_query(query: RouteQuery) -> None:
 
     Raises:
         InputError: "usage" for an option that needs a contact plan, "bad-step" for a timeline that
-            needs more than `SEARCHES_MAX` searches, or an invalid option's own error.
+            needs more than `TIMELINE_SEARCHES_MAX` searches, or an invalid option's own error.
     """
     if query.by != STICKY:
         objective_of(query.by)
@@ -70,10 +70,11 @@ def check_lattice_query(query: RouteQuery) -> None:
         length = query.window_ns()
         step = parse_duration(query.step) if query.step else SECOND
         check_step(step if query.step else length, length)
-        if length > max(step, SECOND) * SEARCHES_MAX:
+        if length > max(step, SECOND) * TIMELINE_SEARCHES_MAX:
+            step_s = -(-length // (TIMELINE_SEARCHES_MAX * SECOND))
             message = (
-                f"a timeline on a lattice may take at most {SEARCHES_MAX:,} searches, one for each "
-                f"second or step: shorten it, or use --step {-(-length // SEARCHES_MAX // SECOND)}s"
+                f"a timeline on a lattice may take at most {TIMELINE_SEARCHES_MAX:,} searches, one "
+                f"for each second or step: shorten it, or use --step {step_s}s"
             )
             raise InputError("bad-step", message)
 

@@ -272,7 +272,7 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         ),
         Limit(
             "searches for one timeline on a lattice, one for each second or step",
-            "meshd.routing:SEARCHES_MAX",
+            "meshd.routing:TIMELINE_SEARCHES_MAX",
             "",
             "bad-step",
         ),

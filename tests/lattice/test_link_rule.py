@@ -162,6 +162,7 @@ def test_other_policies_of_a_released_preset_keep_their_defaults() -> None:
         ("iridium", {"ground": "relays"}, "needs a relay shell"),
         ("iridium", {"ground": "relays", "isl": "fitted"}, "needs the link policy lattice"),
         ("iridium", {"acquisition_ns": 31 * SECOND}, "at most 30 s"),
+        ("iridium", {"slew_max_deg_s": -1.0}, "greater than 0"),
         ("D:550:53:8/4/1", {}, "at least 3 satellites"),
         ("D:900/600/0:53:40/4/1", {}, "circular orbits"),
         ("spacex-odc", {"isl": "fitted"}, "too large"),
