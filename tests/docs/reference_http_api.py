@@ -49,6 +49,8 @@ ignore unknown ones. A request with an unknown field is rejected."""
 
 PATH_PARAMETERS = {
     "cid": "The blob's content id.",
+    "executor": "Id of the executor, from its `opened` report.",
+    "worker": "The worker's number, from its `started` report.",
     "job": "The job's id, or an unambiguous prefix of it.",
     "letter": "The letter's id, as returned when it was sent.",
     "model": "Name of the served model.",

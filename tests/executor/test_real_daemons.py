@@ -13,7 +13,7 @@ import time
 import traceback
 from collections.abc import Iterator
 from concurrent.futures import BrokenExecutor, as_completed, wait
-from contextlib import redirect_stdout
+from contextlib import ExitStack, closing, redirect_stdout
 from pathlib import Path
 from typing import Any
 
@@ -23,6 +23,8 @@ import pytest
 from meshd.client import Mesh, WorkerLost, executor_options
 from meshd.client.connection import Client
 from meshd.client.executor import MeshExecutor
+from meshd.client.upload import upload
+from meshd.daemon.handlers.executors import EXECUTORS_MAX
 from protocols.errors import MeshError
 from tests.cli.conftest import meshd, up
 from tests.patience import HUNG_S, until
@@ -165,6 +167,16 @@ def test_refusal_comes_at_once_and_says_why(mesh: Mesh, monkeypatch: pytest.Monk
     monkeypatch.setattr(executor_options, "python_version", lambda: "3.99")
     with pytest.raises(MeshError, match=rf"no Python 3.99; it offers .*3\.{sys.version_info[1]}"):
         mesh.executor()
+
+
+def test_daemon_refuses_more_executors_than_its_limit(homes: Path) -> None:
+    client = Client(homes / "ben")
+    job = executor_options.worker_job({"labels": ["missing"]})
+    upload(client, job.blobs)
+    with ExitStack() as requests, pytest.raises(MeshError, match=f"at most {EXECUTORS_MAX} open"):
+        for _ in range(EXECUTORS_MAX + 1):
+            rows = client.lines_of("/v1/executors", spec=job.spec, workers=1, wait_s=HUNG_S)
+            next(requests.enter_context(closing(rows)))
 
 
 def test_failed_initializer_breaks_the_pool(mesh: Mesh) -> None:
