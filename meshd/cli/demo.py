@@ -86,6 +86,14 @@ Chat = Annotated[
         "is split across three satellites.",
     ),
 ]
+Train = Annotated[
+    bool,
+    typer.Option(
+        "--train",
+        help="Run the training demo instead: 16 satellites train a model together, and one of "
+        "them is killed.",
+    ),
+]
 
 
 def demo(
@@ -98,26 +106,27 @@ def demo(
     region: Region = "",
     serve: Serve = "",
     chat: Chat = "",
+    train: Train = False,
 ) -> None:
     """Run a demo mesh of 72 daemons on this machine.
 
     The demo starts 66 satellites in Iridium-like orbits and six ground stations, submits a job, and
     kills a satellite while the job runs. It takes about 15 seconds.
 
-    Three other demos are available. With --region, a service moves from satellite to satellite for
-    one minute, with time running 60 times as fast. With --serve, a served model does the same. With
-    --chat, a satellite is killed while a language model is generating a response.
+    Other demos are available. With --region, a service moves from satellite to satellite for one
+    minute, with time running 60 times as fast. With --serve, a served model does the same. With
+    --chat or --train, a satellite is killed while a model generates a response or is trained.
 
     Example: meshd demo --json | jq .route
     """
-    if allow_command and (region or serve or chat):
+    if allow_command and (region or serve or chat or train):
         raise InputError("usage", "--allow-command applies only to the demo of 72 daemons")
     if open_ and region:
         raise InputError("usage", "--open cannot be combined with --region")
-    if (serve or chat) and sum(map(bool, (serve, chat, region, keep, open_, homes, record))) > 1:
-        raise InputError(
-            "usage", "--serve and --chat cannot be combined with any option but --json"
-        )
+    options = (serve, chat, train, region, keep, open_, homes, record)
+    if (serve or chat or train) and sum(map(bool, options)) > 1:
+        message = "--serve, --chat and --train cannot be combined with any option but --json"
+        raise InputError("usage", message)
     started = time.monotonic()
     keep = keep or open_ or allow_command
 
@@ -127,8 +136,9 @@ def demo(
     try:
         _prepare_kernels(report)
         if region:
-            _run_region(region, report, json)
-            code = 0
+            code = _run_region(region, report, json)
+        elif train:
+            code = _run_training(report, json)
         elif serve or chat:
             code = _run_model(serve, chat, report, json)
         else:
@@ -212,7 +222,14 @@ def _run_model(city: str, model: str, report: Callable[[str], None], json: bool)
     return FAILED if failures else OK
 
 
-def _run_region(city: str, report: Callable[[str], None], json: bool) -> None:
+def _run_training(report: Callable[[str], None], json: bool) -> int:
+    from meshd.cli.demo_training import show_training
+
+    show_training(report, json)
+    return OK
+
+
+def _run_region(city: str, report: Callable[[str], None], json: bool) -> int:
     import trio
 
     from meshd.demo.region import region_demo
@@ -220,7 +237,7 @@ def _run_region(city: str, report: Callable[[str], None], json: bool) -> None:
     facts = trio.run(region_demo, city, report)
     if json:
         print_json(facts)
-        return
+        return OK
     longest_ms = max(facts.gaps_ms)
     print_line(
         "",
@@ -229,6 +246,7 @@ def _run_region(city: str, report: Callable[[str], None], json: bool) -> None:
         f"  hand-overs   {len(facts.gaps_ms)}, the longest {longest_ms / 1e3:.1f} s of mission "
         f"time ({longest_ms / facts.speed:.0f} ms here)",
     )
+    return OK
 
 
 def broken_promises(facts: DemoFacts) -> list[str]:

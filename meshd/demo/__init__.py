@@ -9,5 +9,7 @@ time. It shows that each satellite hands the service's state over to the next on
 
 `served_models` demonstrates model serving across handovers and a satellite failure.
 
+`training` (`meshd demo --train`) trains a model on 16 satellites, one of which is killed.
+
 `fleet` starts and kills the daemons. Tests and the simulator use it too.
 """

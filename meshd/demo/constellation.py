@@ -6,7 +6,8 @@ It waits for their links, measures a route, and runs a job during which a satell
 from __future__ import annotations
 
 import tempfile
-from collections.abc import Callable, Collection
+from collections.abc import AsyncIterator, Callable, Collection
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -14,6 +15,7 @@ from typing import TYPE_CHECKING
 import msgspec
 import trio
 
+from meshd.adapters.clock import parse_instant
 from meshd.api.schema import DashboardAnswer, DashboardRequest
 from meshd.config import Config
 from meshd.contacts import ContactPlan
@@ -21,9 +23,11 @@ from meshd.daemon.daemon import DaemonEnvironment
 from meshd.daemon.planner import plan_source_of
 from meshd.daemon.up import first_error, freeze_garbage
 from meshd.demo.digits_job import DigitsJob, load_digits
-from meshd.demo.fleet import DaemonFleet, open_fleet
+from meshd.demo.fleet import DaemonFleet, HeldClock, open_fleet
 from meshd.demo.measurements import FleetProbe, JobFacts, LinkFacts, RouteFacts
 from meshd.examples import DIGITS
+from meshd.workers.pool import WorkerPool
+from meshd.workers.sandbox.policy import Sandbox
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
@@ -186,6 +190,33 @@ async def start_daemons(
             tell(f"{count} of {len(sites)} daemons up")
     fleet.load_presences()
     freeze_garbage()
+
+
+@asynccontextmanager
+async def running_fleet(
+    config: Config,
+    tell: Tell,
+    choose: Callable[[ContactPlan], Collection[str]],
+    slots: int | None = None,
+) -> AsyncIterator[DaemonFleet]:
+    """Start daemons for the sites that `choose` selects, then start the clock and yield the fleet.
+
+    The daemons share one worker pool, which runs `slots` shards at once, or one for each core.
+    """
+    clock = HeldClock(parse_instant(EPOCH), config.speed)
+    pool = WorkerPool(slots, sandbox=Sandbox(config.sandbox))
+    try:
+        async with (
+            trio.open_nursery() as nursery,
+            open_fleet(DaemonEnvironment(clock, pool)) as fleet,
+        ):
+            await nursery.start(pool.run)
+            await start_daemons(fleet, config, tell, choose=choose)
+            await fleet.release(clock)
+            yield fleet
+            nursery.cancel_scope.cancel()
+    except BaseExceptionGroup as group:
+        raise first_error(group) from None
 
 
 async def run_demo(demo: Demo, done: Callable[[DemoFacts], None]) -> None:

@@ -7,8 +7,8 @@ language model across three satellites, and kills one of them in the middle of a
 from __future__ import annotations
 
 import statistics
-from collections.abc import AsyncIterator, Callable, Collection
-from contextlib import aclosing, asynccontextmanager
+from collections.abc import AsyncIterator, Callable
+from contextlib import aclosing
 from functools import partial
 from itertools import count
 from typing import Any
@@ -25,15 +25,11 @@ from meshd.client.inference import Answer
 from meshd.client.upload import upload
 from meshd.config import Config
 from meshd.contacts import ContactPlan
-from meshd.daemon.daemon import Daemon, DaemonEnvironment
-from meshd.daemon.up import first_error
-from meshd.demo.constellation import EPOCH, Tell, start_daemons
-from meshd.demo.fleet import DaemonFleet, HeldClock, open_fleet
+from meshd.daemon.daemon import Daemon
+from meshd.demo.constellation import EPOCH, Tell, running_fleet
 from meshd.examples import DIGITS
 from meshd.models.package import ModelPackage, package_onnx
 from meshd.sky import find_city
-from meshd.workers.pool import WorkerPool
-from meshd.workers.sandbox.policy import Sandbox
 from protocols.errors import MeshError
 from protocols.types import MINUTE
 
@@ -99,24 +95,6 @@ class ChatFacts(msgspec.Struct, frozen=True):
     """Statistics of the response with the failure, from the chat completion's `meshd` field."""
 
 
-@asynccontextmanager
-async def _mesh(
-    config: Config, tell: Tell, choose: Callable[[ContactPlan], Collection[str]]
-) -> AsyncIterator[DaemonFleet]:
-    """Start daemons for the sites that `choose` selects, then start the clock and yield
-    the fleet.
-    """
-    clock = HeldClock(parse_instant(EPOCH), config.speed)
-    try:
-        pool = WorkerPool(sandbox=Sandbox("basic"))
-        async with open_fleet(DaemonEnvironment(clock, pool)) as fleet:
-            await start_daemons(fleet, config, tell, choose=choose)
-            await fleet.release(clock)
-            yield fleet
-    except BaseExceptionGroup as group:
-        raise first_error(group) from None
-
-
 async def _serve(daemon: Daemon, package: ModelPackage, name: str, **where: Any) -> None:
     """Upload and serve a model on a daemon, and wait until all of its replicas are ready.
 
@@ -164,7 +142,7 @@ async def stream_demo(
     )
     package = package_onnx(DIGITS / "digits.onnx")
     labels = np.load(DIGITS / "labels.npy")
-    async with _mesh(config, tell, partial(_passing, city)) as fleet:
+    async with running_fleet(config, tell, partial(_passing, city)) as fleet:
         await _serve(fleet.daemons[city], package, "digits", over=[city])
         tell(f"{city} sends {FRAMES_HZ:g} digits a second, while time runs {SPEED:g} times as fast")
         answers = await _classify(fleet.daemons[city], handovers, tell)
@@ -236,7 +214,7 @@ async def chat_demo(package: ModelPackage, tell: Tell) -> ChatFacts:
         chain.extend(_three_satellites(plan))
         return [CHAT_CITY, *chain]
 
-    async with _mesh(config, tell, choose) as fleet:
+    async with running_fleet(config, tell, choose) as fleet:
         city = fleet.daemons[CHAT_CITY]
         victim = chain[1]
         await _serve(city, package, "chat", on=chain)

@@ -83,6 +83,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The results are delivered to another node.",
             "Repeat the request on the node that the message names.",
         ),
+        "no-quorum": (
+            "Too few workers answered in a round of the training example.",
+            "Add nodes, or lower `--quorum`.",
+        ),
         "not-retryable": (
             "The job is running or has completed, or it has had too many attempts.",
             "Wait until it has failed, cancel it, or submit it with a new id.",
