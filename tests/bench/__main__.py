@@ -14,6 +14,7 @@ from rich.console import Console
 
 from tests.bench import (
     dashboard,
+    executor,
     full,
     kernel,
     million,
@@ -55,6 +56,7 @@ SHOWS: dict[str, Callable[[Console], None]] = {
     "sockets": sockets.show,
     "transfers": transfers.show,
     "votes": votes.show,
+    "executor": executor.show,
     "jobs": overhead.show,
     "sandbox": sandbox.show,
     "serving": serving.show,
