@@ -45,7 +45,6 @@ def status(home: Home = None, json: Json = False) -> None:
     if json:
         print_json(answer)
         return
-    plan = answer["plan"]
     recording = answer["recording"]
     jobs = ", ".join(f"{count} {state}" for state, count in answer["jobs"].items() if count)
     missing = f", {len(answer['links_missing'])} missing" if answer["links_missing"] else ""
@@ -61,7 +60,7 @@ def status(home: Home = None, json: Json = False) -> None:
                 f"{answer['mission_time']} (speed {answer['speed']:g}), "
                 f"up {format_duration(answer['uptime_s'])}",
             ),
-            ("plan", _plan(plan) if plan else "none: no constellation or catalog is configured"),
+            _sky(answer),
             ("trust", _trust(answer["trust"])),
             ("links", f"{answer['peers']} up{missing}; {_members(answer)}"),
             ("work", _work(answer)),
@@ -80,6 +79,18 @@ def status(home: Home = None, json: Json = False) -> None:
         print_warning(line)
     for problem in answer.get("problems", ()):  # Release 0.1.0 does not report problems.
         print_warning(f"{problem['message']}; {problem['advice']}")
+
+
+def _sky(answer: dict[str, Any]) -> tuple[str, str]:
+    """Return the row that says how the daemon predicts its links."""
+    if lattice := answer.get("lattice"):
+        return "lattice", (
+            f"{lattice['sites']:,} sites (sky {lattice['sky'][:12]}); in contact with "
+            f"{lattice['contacts']:,}, at {lattice['contacts_unknown']:,} of which no daemon "
+            "is known"
+        )
+    plan = answer["plan"]
+    return "plan", _plan(plan) if plan else "none: no constellation or catalog is configured"
 
 
 def _plan(plan: dict[str, Any]) -> str:

@@ -64,6 +64,8 @@ def check_satellite_owners(policy: TrustPolicy, plan_source: PlanSource | None) 
     """
     if plan_source is None or len(policy.operators) < 2:
         return
+    if plan_source.policy.isl == "lattice":  # owners matter only for elements, which it lacks
+        return
     for name in plan_source.sky.names:
         claims = [operator.name for operator in policy.operators if operator.flies(name)]
         if len(claims) > 1:

@@ -344,6 +344,10 @@ class Router(ABC):
     def node_at(self, site: int) -> NodeId | None:
         """Return the node that occupies a site, or None if the site is vacant."""
 
+    def node_named(self, site: str) -> NodeId | None:
+        """Return the node that occupies the site with exactly this name, or None."""
+        return self._sites.at(site)
+
     def is_mine(self, destination: NodeId) -> bool:
         """Return whether packets with this destination are delivered at this node."""
         return destination == self._me

@@ -221,6 +221,11 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The node at the address has a different id than the address states.",
             "Copy the address from `meshd id` on the intended node.",
         ),
+        "lattice-mismatch": (
+            "One node is in a lattice, and the other has a different constellation, different "
+            "stations, a different link policy, or none.",
+            "Start both with the same `--constellation`, `--stations` and `--link`.",
+        ),
         "function-mismatch": (
             "The other node uses a different custom link policy or routing rule.",
             "Give all nodes the same file and function.",

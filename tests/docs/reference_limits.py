@@ -24,6 +24,13 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
     "Packets and letters": (
         Limit("payload of one packet", "protocols:PAYLOAD_BYTES_MAX", "bytes", "payload-too-large"),
         Limit("hops that one packet may take", "protocols:HOP_LIMIT_MAX", "", "hop-limit"),
+        Limit("hops of one packet in a lattice", "protocols:ROUTED_HOP_LIMIT_MAX", "", "hop-limit"),
+        Limit(
+            "far nodes whose sites a node in a lattice remembers",
+            "meshd.routing:NODE_SITES_MAX",
+            "",
+            "unknown-node",
+        ),
         Limit(
             "packets that a node stores for forwarding",
             "meshd.forwarding:HELD_MAX",

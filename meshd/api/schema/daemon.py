@@ -31,6 +31,21 @@ class DaemonIdentity(msgspec.Struct):
     """Whether the mesh is open: no operator is trusted, so nodes need no certificate."""
 
 
+class LatticeSummary(msgspec.Struct):
+    """A summary of the lattice that a daemon is in, which takes the place of a contact plan."""
+
+    sky: str
+    """Digest of the orbits and ground stations from which links are computed."""
+    policy: str
+    """Code of the link policy, which decides which sites link to each other."""
+    sites: int
+    """Number of satellites and ground stations in the lattice."""
+    contacts: int
+    """Number of sites with which this node has an open contact now."""
+    contacts_unknown: int
+    """Number of those sites at which this node knows of no daemon."""
+
+
 class PlanSummary(msgspec.Struct):
     """A summary of the contact plan (the predicted link schedule) that a daemon routes by."""
 
@@ -211,7 +226,9 @@ class DaemonStatus(DaemonIdentity):
     membership: MemberCounts
     """Number of known nodes in each membership state."""
     plan: PlanSummary | None
-    """The contact plan in use; null if the daemon has no constellation."""
+    """The contact plan in use; null if the daemon has no constellation or is in a lattice."""
+    lattice: LatticeSummary | None
+    """The lattice that the daemon is in; null unless its link policy is `lattice`."""
     trust: TrustStatus
     """The trusted operators and this node's certificate."""
     emulate_light: bool

@@ -202,6 +202,9 @@ class ModelControllers:
         source = self._context.plan_source
         places = []
         for text in request.over:
+            if self._context.lattice is not None:
+                message = f"--over {text} needs a contact plan, and a lattice has none; use --on"
+                raise InputError("bad-service", message)
             if source is None:
                 message = f"--over {text} needs a daemon with a constellation; omit --over"
                 raise InputError(

@@ -5,6 +5,7 @@ Ping and trace report each measured round-trip time next to the router's predict
 
 from __future__ import annotations
 
+from collections.abc import Callable, Sequence
 from typing import TypeAlias
 
 import trio
@@ -31,7 +32,7 @@ from meshd.routing.router import Prediction
 from meshd.sky.timescale import format_time
 from meshd.trust.certificates import CERTIFICATE_ERRORS
 from protocols.errors import InputError, MeshError
-from protocols.forward import PacketIds
+from protocols.forward import PacketIds, addressed_site
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId, PacketId
 
 RoundTrip: TypeAlias = tuple[Prediction, Prediction]
@@ -66,6 +67,7 @@ _FAILURES = (
     "standing-full",
     "version-mismatch",
     "function-mismatch",
+    "lattice-mismatch",
     "id-mismatch",
     REFUSED,
     *CERTIFICATE_ERRORS,
@@ -213,13 +215,14 @@ class LinksApi:
         """
         left = answer.arrived[0]
         predicted: list[float | None] = [None] * len(answer.hops)
-        if back is not None and back.path == answer.hops:
+        name = self._names.name_of
+        if back is not None and _is_same_path(back.path, answer.hops, name):
             arrivals = [left, *(leg.arrive for leg in back.hops)]
             predicted = [round((arrive - left) / MILLISECOND, 6) for arrive in arrivals]
         return [
             TracedHop(
                 node=node,
-                name=self._names.name_of(node),
+                name=name(node),
                 predicted_ms=predicted_ms,
                 measured_ms=self._measured_ms(arrived - left),
             )
@@ -268,6 +271,9 @@ class LinksApi:
                 )
                 answer = await subscription.next()
         assert isinstance(answer, PayloadArrived | PayloadLost | None)
+        if trip is not None and trip[0].is_estimate:  # the ping has made the node find a path
+            trip = self._node.router.round_trip(node, sent)
+            trip = None if trip is None or trip[0].is_estimate else trip
         return trip, answer, sent
 
     def _row(
@@ -323,6 +329,16 @@ class LinksApi:
                 message = f"no route to {name(lost.destination)} from here now"
                 return MeshError("no-route", message)
         return MeshError(lost.code, f"{name(lost.node)} dropped the packet: {lost.code}")
+
+
+def _is_same_path(
+    predicted: Sequence[NodeId], taken: Sequence[NodeId], name: Callable[[NodeId], str]
+) -> bool:
+    """Return whether a packet took a predicted path, which may give a relay only by its site."""
+    return len(predicted) == len(taken) and all(
+        one == other or (addressed_site(one) is not None and name(one) == name(other))
+        for one, other in zip(predicted, taken, strict=True)
+    )
 
 
 def _connect_failure(address: str, failures: list[Note]) -> MeshError:

@@ -15,6 +15,7 @@ from meshd.api.schema import (
     DaemonStatus,
     JsonObject,
     KnownNode,
+    LatticeSummary,
     LinkRefusalInfo,
     LinkStatus,
     MemberCounts,
@@ -98,6 +99,7 @@ class NodesApi:
             members=len(node.router.members),
             membership=self._member_counts(now),
             plan=self._plan(),
+            lattice=self._lattice(now),
             trust=trust_status(node.trust),
             emulate_light=config.emulate_light,
             slots=config.slots,
@@ -159,6 +161,18 @@ class NodesApi:
             events=recorder.journal.events,
             bytes=recorder.written,
             bytes_max=recorder.bytes_max,
+        )
+
+    def _lattice(self, now: Instant) -> LatticeSummary | None:
+        if self._context.lattice is None:
+            return None
+        router = self._node.router
+        peers = router.planned_peers(now).sites
+        return LatticeSummary(
+            *router.plan_ids,
+            sites=self._context.lattice.spec.lattice.n_sites,
+            contacts=len(peers),
+            contacts_unknown=sum(router.node_at(site) is None for site in peers),
         )
 
     def _plan(self) -> PlanSummary | None:

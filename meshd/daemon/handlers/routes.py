@@ -24,7 +24,9 @@ from meshd.api.schema import (
 )
 from meshd.contacts import Contact, ContactPlan, build_plan
 from meshd.contacts.explain import LinkGeometry
+from meshd.contacts.plan_builder import NO_PLAN
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.lattice_routes import LatticeRoutes
 from meshd.daemon.planner import WINDOW_SMALL_NS, PlanSource
 from meshd.intake.places import name_of_place
 from meshd.routing.answer import ROUTE_WINDOW_NS, link_json, links_span, predict_links, route_answer
@@ -80,7 +82,7 @@ class RoutesApi:
     """The handlers for contact, region and route queries.
 
     They use the node's current contact plan if it covers the queried time, and otherwise build a
-    plan in a thread.
+    plan in a thread. In a lattice, `LatticeRoutes` answers instead.
     """
 
     def __init__(self, context: DaemonContext) -> None:
@@ -89,6 +91,7 @@ class RoutesApi:
         self._site = context.site
         self._node = context.node
         self._source = context.plan_source
+        self._lattice = context.lattice and LatticeRoutes(context, context.lattice)
         self._building = trio.Lock()
         """A lock that allows one heavy computation at a time, as each needs a core and
         much memory.
@@ -102,7 +105,9 @@ class RoutesApi:
         begin = parse_time(request.start, now) if request.start else now
         end = begin + links_span(request.span)
         site_name = self._site_name(request.node)
-        if self._source is not None and end - begin > WINDOW_SMALL_NS:
+        if self._lattice is not None:
+            links = await self._lattice.contacts(site_name, (begin, end), now)
+        elif self._source is not None and end - begin > WINDOW_SMALL_NS:
             links = await self._far_contacts(self._source, site_name, (begin, end), now)
         else:
             plan = await self._plan(begin, end)
@@ -182,8 +187,7 @@ class RoutesApi:
         router = self._node.router
         rows: list[SatellitePass | NearestSatellite] = [*answer.now, *answer.next, *answer.nearest]
         for row in rows:
-            site = router.plan.site_of(row.satellite or "") if router.plan else None
-            row.node = None if site is None else router.node_at(site)
+            row.node = router.node_named(row.satellite) if row.satellite else None
         return answer
 
     # --- routes ---------------------------------------------------------------------------------
@@ -199,6 +203,10 @@ class RoutesApi:
         query.check()
         now = self._clock.now()
         at = parse_time(query.at, now) if query.at else now
+        if self._lattice is not None:
+            if nodes := self._lattice.nodes_with_known_path(ends, query, at):
+                return self._route_of_nodes(*nodes, at)
+            return await self._lattice.route(ends, query, at, _check_cancelled)
         if not query.is_simple:
             return await self._answer_query(ends, at, query)
         plan = self._node.router.plan
@@ -329,6 +337,8 @@ class RoutesApi:
         """Return the earliest end of a contact on a route, or None if it uses only
         standing links.
         """
+        if self._lattice is not None:
+            return self._lattice.valid_until(route)
         router = self._node.router
         ends = []
         for node, leg in zip(route.path, route.hops, strict=False):
@@ -359,6 +369,8 @@ class RoutesApi:
 
         The plan uses the element updates that are in effect at the start of the span.
         """
+        if self._lattice is not None:
+            raise InputError("bad-policy", NO_PLAN)
         plan = self._node.router.plan
         source = await self._source_at(start)
         same_sky = plan is not None and (
@@ -376,7 +388,8 @@ class RoutesApi:
             return await trio.to_thread.run_sync(build_plan, source.sky, source.policy, start, end)
 
     async def _source_over(self, source: PlanSource, start: Instant, end: Instant) -> PlanSource:
-        check_memory(source.sky.n_sites, end - start, MEMORY_SHARE)
+        if self._lattice is None:
+            check_memory(source.sky.n_sites, end - start, MEMORY_SHARE)
         return await trio.to_thread.run_sync(source.over, start, end)
 
     async def _source_at(self, at: Instant) -> PlanSource | None:
@@ -400,11 +413,18 @@ class ForwardingTableCache:
         self._clock = context.clock
         self._names = context.names
         self._router = context.node.router
+        self._is_in_lattice = context.lattice is not None
         self._newest: tuple[TableRequest, ForwardingTable] | None = None
         self._working = trio.Lock()
 
     async def table(self) -> TableAnswer:
         """Return the current forwarding table, sorted by destination name."""
+        if self._is_in_lattice:
+            message = (
+                "a daemon in a lattice has no forwarding table, because each packet carries its "
+                "own path: use meshd route FROM TO"
+            )
+            raise NotFound("no-plan", message)
         table = await self._current()
         name = self._names.name_of
         entries = [

@@ -233,7 +233,9 @@ class SceneApi:
         b = nodes[request.b]
         there = router.predict(a, b, now)
         back = router.predict(b, a, there.arrive) if there else None
-        vertices = (router.node_index.vertex[node] for node in (there.path if there else ()))
+        vertices = (
+            router.node_index.vertex.get(node, -1) for node in (there.path if there else ())
+        )
         standing = any(v in dict(router.overlay.standing.get(u, ())) for u, v in pairwise(vertices))
         if not standing and None not in (router.site(a), router.site(b)):
             return None
