@@ -1,6 +1,7 @@
 """Contact graph routing (CGR): which path a packet takes, and when it arrives.
 
-Start with `router.py`, the state machine that follows a node's events and chooses next hops. It
+Start with `router.py`, the interface of the state machine that chooses a node's next hops.
+`lattice_router.py` implements it with source routing, and `plan_router.py` with a contact plan. It
 uses the earliest-arrival search in `earliest_arrival.py`, whose routes may wait for future
 contacts. `query.py` answers users' queries for the best path at one instant (`shortest_path.py`) or
 over a period (`timeline.py`). The compiled search loops are in `meshd/kernels`.

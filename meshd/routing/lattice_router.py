@@ -211,6 +211,8 @@ class LatticeRouter(Router):
 
     def _update_member(self, member: Member) -> bool:
         self._note_site(member)
+        if member.node in self._ready:
+            self.paths.forget_failures()
         return super()._update_member(member)
 
     def _note_site(self, member: Member) -> None:
@@ -336,7 +338,7 @@ class LatticeRouter(Router):
         here = len(packet.hops) - 1
         if not isinstance(packet, RoutedPacket) or len(packet.route) <= here:
             raise InputError("no-route", "a packet without a path cannot cross a lattice")
-        if packet.target == self._address:
+        if self.is_mine(packet.target):
             raise InputError("unknown-node", f"{packet.destination} is not at this site any more")
         dead = tuple((self._address_of(a), self._address_of(b)) for a, b in packet.dead)
         for address in packet.route[here + 1 : here + 2]:
@@ -390,8 +392,8 @@ class LatticeRouter(Router):
     def _search(self, packet: RoutedPacket, now: Instant) -> list[Effect] | None:
         """Request a packet's path unless that is done already. Return None if none can exist."""
         target = self.site(packet.target)
-        exits = self._sites_of(self._ready)
-        if self._site is None or target is None or not exits:
+        exits = self._sites_of(node for node in self._ready if node in self.members)
+        if self._site is None or target is None or target == self._site or not exits:
             return None
         number = self.paths.begin_search((packet.target, packet.dead))
         if number is None:

@@ -5,18 +5,20 @@ from __future__ import annotations
 from collections.abc import Iterable
 from functools import cache
 from itertools import pairwise
+from random import Random
 
 import pytest
 
 from meshd.contacts import ContactPlan, policy_with
-from meshd.core import FindPath, LivenessHinted, PayloadOffered
+from meshd.core import FindPath, FrameReceived, LivenessHinted, PayloadOffered
 from meshd.gossip.scope import NEIGHBOURHOOD_TTL_NS
 from meshd.lattice import Avoid, PathFinder
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.sky import WALKER_EPOCH, find_city, sky_from_preset
+from protocols import LINK
 from protocols.bounds import HOP_LIMIT_MAX
-from protocols.forward import site_address
-from protocols.types import MINUTE, SECOND
+from protocols.forward import Hop, RoutedPacket, site_address
+from protocols.types import MINUTE, SECOND, NodeId, PacketId
 from sim.engine.host import Host
 from sim.scenario.actions import Submit
 from sim.scenario.lattice_plan import plan_of_lattice
@@ -120,6 +122,7 @@ def test_a_liveness_hint_saves_the_detours_and_a_wrong_one_is_ignored() -> None:
         assert (path_taken(world, "London", "Sydney") == detour) or not is_direct
 
 
+@pytest.mark.extended
 def test_a_packet_travels_more_hops_than_a_flat_mesh_allows() -> None:
     names = lattice_and_plan(RING)[1].names[:70]
     world = mesh(names, RING)
@@ -177,6 +180,32 @@ def test_a_node_looks_up_a_planned_peer_that_gossip_cannot_introduce() -> None:
         world.connect(a, b)
     world.run_for(30 * SECOND)
     assert world.node(names[0]).neighbours.ready_link(world.host(names[-1]).id) is not None
+
+
+def test_no_header_that_a_neighbour_makes_up_stops_a_node() -> None:
+    path = best_path()
+    world = mesh(path, check_invariants=False)
+    sender, relay = (world.host(name) for name in path[1:3])
+    link = world.node(relay.name).neighbours.ready_link(sender.id)
+    assert link is not None
+    lattice = lattice_and_plan(SHELL)[0].lattice
+    addresses = [site_address(lattice.index_of(name)) for name in path]
+    addresses += [*(world.host(name).id for name in path), *map(NodeId, ("@999999", "@01", "x"))]
+    rng = Random(1)
+    for number in range(400):
+        source, destination, target = rng.choices(addresses, k=3)
+        visited = [*rng.choices(addresses, k=rng.randrange(3)), sender.id]
+        packet = RoutedPacket(
+            *(PacketId(f"p{number}"), source, destination, "ping", b"", world.now),
+            *(world.now + SECOND, rng.randrange(6), tuple(Hop(n, world.now) for n in visited)),
+            dead=tuple(pairwise(rng.choices(addresses, k=rng.randrange(4)))),
+            route=tuple(rng.choices(addresses, k=rng.randrange(6))),
+            target=target,
+        )
+        world.inject(relay, FrameReceived(link, LINK.encode(packet)))
+    world.run_for(2 * SECOND)
+    assert world.recorder.notes["forged-source"] > 0
+    assert path_taken(world, "London", "Sydney")[-1] == "Sydney"
 
 
 def test_the_same_seed_gives_the_same_trace() -> None:
