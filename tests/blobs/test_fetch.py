@@ -34,7 +34,6 @@ from meshd.core import (
     WriteBlob,
 )
 from meshd.routing.plan_router import PlanRouter
-from meshd.routing.router import Router
 from protocols.blob import BlobMessage, Chunk, Missing, Want
 from protocols.bounds import CHUNK_BYTES_MAX
 from protocols.cid import cid_of
@@ -237,7 +236,7 @@ def test_a_lost_request_is_repeated_soon_however_distant_its_source(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Right after a partition, routing may overestimate how long the source will be unreachable."""
-    monkeypatch.setattr(Router, "delays_from", lambda *_: {SOURCE: 100 * SECOND})
+    monkeypatch.setattr(PlanRouter, "delays_from", lambda *_: {SOURCE: 100 * SECOND})
     blobs = new_blobs()
     (request,) = (e for e in begin(blobs) if isinstance(e, PayloadOffered))
     assert blobs.next_deadline() == T0 + 204 * SECOND
@@ -250,7 +249,7 @@ def test_a_lost_request_is_repeated_soon_however_distant_its_source(
 def test_lost_requests_are_not_repeated_at_every_change_of_routes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(Router, "delays_from", lambda *_: {SOURCE: SECOND})
+    monkeypatch.setattr(PlanRouter, "delays_from", lambda *_: {SOURCE: SECOND})
     blobs = new_blobs()
     requests = [e for e in begin(blobs) if isinstance(e, PayloadOffered)]
     for tick in range(100):
@@ -269,7 +268,7 @@ def test_a_request_across_an_outage_is_repeated_when_that_ends_early(
 ) -> None:
     """The delayed request may have arrived while its response was dropped, so a retry is needed."""
     delays = {SOURCE: 100 * SECOND}
-    monkeypatch.setattr(Router, "delays_from", lambda *_: delays)
+    monkeypatch.setattr(PlanRouter, "delays_from", lambda *_: delays)
     blobs = new_blobs()
     begin(blobs)
     assert blobs.handle(RoutesChanged(), T0) == []

@@ -33,7 +33,7 @@ from meshd.letters import quotas
 from meshd.letters.letters import Letters
 from meshd.letters.outbox import LETTER_PORT, REVIEW_NS
 from meshd.routing.plan_router import PlanRouter
-from meshd.routing.router import PredictedHop, Prediction, Router
+from meshd.routing.router import PredictedHop, Prediction
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.letter import Letter, Receipt
 from protocols.types import SECOND, Instant, NodeId, PacketId
@@ -391,7 +391,7 @@ def test_a_new_route_ends_the_back_off_of_a_letter(monkeypatch: pytest.MonkeyPat
     a.machine.handle(lost, T0)
     a.machine.handle(RoutesChanged(), T0)
     assert a.machine.next_deadline() == T0 + 2 * SECOND
-    monkeypatch.setattr(Router, "delays_from", lambda *_: {B: 1})
+    monkeypatch.setattr(PlanRouter, "delays_from", lambda *_: {B: 1})
     a.machine.handle(RoutesChanged(), T0)
     assert a.machine.next_deadline() == T0 + outbox_module.ROUTE_BACK_NS
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 from meshd.core import LinkReady
 from meshd.forwarding.neighbours import Neighbours
 from meshd.membership.membership import Membership
-from meshd.routing.router import Router
+from meshd.routing.plan_router import PlanRouter
 from tests.mutants.registry import mutant
 
 
@@ -16,7 +16,7 @@ def contact_end_taken_for_silence(original):
     return lambda self, lost, now: original(self, replace(lost, expected=False), now)
 
 
-@mutant("one neighbour's suspicion declares a reachable node dead", Router, "is_reachable")
+@mutant("one neighbour's suspicion declares a reachable node dead", PlanRouter, "is_reachable")
 def suspect_taken_for_gone(original):
     return lambda self, node, now, wait_ns: False
 

@@ -53,9 +53,9 @@ def retry_never(original):
 
 @mutant("the destination does not suppress duplicates", Forwarder, "_deliver")
 def no_duplicate_suppression(original):
-    def deliver(self, packet):
+    def deliver(self, packet, now):
         self._delivered.clear()
-        return original(self, packet)
+        return original(self, packet, now)
 
     return deliver
 
