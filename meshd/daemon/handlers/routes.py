@@ -91,7 +91,7 @@ class RoutesApi:
         self._site = context.site
         self._node = context.node
         self._source = context.plan_source
-        self._lattice = context.lattice and LatticeRoutes(context, context.lattice)
+        self._lattice = LatticeRoutes(context, context.lattice) if context.lattice else None
         self._building = trio.Lock()
         """A lock that allows one heavy computation at a time, as each needs a core and
         much memory.
