@@ -47,6 +47,7 @@ LISTS = (
     "link",
     "label",
     "accelerator",
+    "python",
 )
 """The settings that take a list of values. A single string is accepted as a list of one."""
 
@@ -141,6 +142,12 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether to run shards of kind `command`, which can execute any program as the daemon's user,
     within the limits of `sandbox`.
     """
+    python: Annotated[tuple[Text, ...], Meta(max_length=8)] = ()
+    """Paths of Python interpreters to offer to jobs, besides the daemon's own and those on its
+    PATH. Each takes the place of those with the same minor version.
+    """
+    environments_max_mb: Annotated[int, Meta(ge=1)] = 8_192
+    """Disk space for cached Python environments, in MiB. The least recently used are evicted."""
     sandbox: SandboxLevel = "basic"
     """Level of the jobs' sandbox. `basic` hides the daemon's home and other jobs' folders, `strict`
     leaves a job only its own folder and no network, and `off` confines nothing. Defaults to `off`

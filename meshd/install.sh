@@ -104,7 +104,6 @@ install() {
   make_environment install.lock
   export UV_COMPILE_BYTECODE=1
   add .
-  "$env/bin/uv" pip uninstall --quiet --python "$env/bin/python" uv
   "$env/bin/python" -P -m meshd.adapters.compiler
   for command in meshd meshsim; do
     ln -sf "$env/bin/$command" "$prefix/bin/$command"

@@ -54,6 +54,9 @@ MODEL_NAME_MAX = 96
 PYTHON = "python."
 """Prefix of the feature `python.MAJOR.MINOR`, which says that a node offers that Python."""
 
+PLATFORM = "platform."
+"""Prefix of the feature `platform.NAME`, which says which Python wheels a node can load."""
+
 ACCELERATOR = "accelerator."
 """Prefix of the feature `accelerator.NAME`, which says that a node can run models on `NAME`."""
 

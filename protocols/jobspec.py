@@ -68,6 +68,18 @@ ANY_ACCELERATOR = "any"
 PythonVersion: TypeAlias = Annotated[str, Meta(max_length=8, pattern=r"\A[0-9]+\.[0-9]+\Z")]
 """A minor version of Python, such as "3.12"."""
 
+PLATFORMS_MAX = 8
+"""Maximum number of platforms for which a job carries wheels."""
+
+WHEELS_MAX = 256
+"""Maximum number of wheels in one Python environment."""
+
+PythonEnvironments: TypeAlias = Annotated[
+    dict[Name, Annotated[tuple[Cid_, ...], Meta(max_length=WHEELS_MAX)]],
+    Meta(max_length=PLATFORMS_MAX),
+]
+"""The CIDs of the wheels that make up a Python environment, by platform (see `platforms.py`)."""
+
 PIPE_VARIABLE = "MESHD_PIPE"
 """The environment variable in which a daemon passes on the path of a piped shard's socket."""
 
@@ -273,6 +285,8 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether the other shards run to their end after a shard has failed for the last time."""
     retries: Retries | UnsetType = UNSET
     """Number of times that a failed shard is run again. If omitted, it is `RETRIES`."""
+    environments: PythonEnvironments | UnsetType = UNSET
+    """The wheels of the environment in which `python` runs, for each platform that may run it."""
 
     @property
     def failures_max(self) -> int:
@@ -295,7 +309,7 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         cids = [work.model for work in works if work.model is not None]
         cids += [file.cid for work in works for file in work.files]
         cids += [shard.input for shard in self.shards if shard.input is not None]
-        return cids + part_cids(self.parts or {})
+        return cids + part_cids(self.parts or {}) + wheel_cids(self.environments or {})
 
     def parts_of(self, cids: Iterable[Cid | None]) -> Parts:
         """Return the entries of `parts` for those of `cids` that are manifests of large files."""
@@ -306,6 +320,11 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 def part_cids(parts: Parts) -> list[Cid]:
     """Return the CIDs of all parts of the given large files as one flat list."""
     return [cid for cids in parts.values() for cid in cids]
+
+
+def wheel_cids(environments: PythonEnvironments) -> list[Cid]:
+    """Return the CIDs of the wheels of all given environments as one flat list."""
+    return [cid for cids in environments.values() for cid in cids]
 
 
 class RunOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
@@ -322,6 +341,12 @@ class RunOptions(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown
     live_output: bool = False
     archives: Annotated[tuple[Text, ...], Meta(max_length=FILES_MAX)] = ()
     """The paths of those of the shard's files that are archives."""
+    environments: PythonEnvironments = {}
+
+    @property
+    def cids(self) -> list[Cid]:
+        """The CIDs of the blobs that these options refer to: parts of large files, and wheels."""
+        return part_cids(self.parts) + wheel_cids(self.environments)
 
 
 NO_OPTIONS = RunOptions()

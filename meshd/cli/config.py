@@ -38,7 +38,7 @@ from protocols.errors import InputError, MeshError
 NOT_REMEMBERED = ("record", "epoch", "speed", "upsets")
 """Flags for experiments, which apply to one start only and are not saved by `meshd up`."""
 
-PATHS = ("catalog", "trust", "certificate", "record")
+PATHS = ("catalog", "trust", "certificate", "record", "python")
 """Settings whose values are file paths, which are made absolute before they are saved."""
 
 
@@ -118,7 +118,9 @@ def _check_value(key: str, values: list[str]) -> None:
                 load_stations([value])
             case "isl" | "routing" if is_function_name(value):
                 read_user_function(value)
-            case "catalog" | "trust" | "certificate" if not Path(_absolute(value)).exists():
+            case "catalog" | "trust" | "certificate" | "python" if not Path(
+                _absolute(value)
+            ).exists():
                 print_warning(f"{_absolute(value)} does not exist, and the next start needs it")
 
 

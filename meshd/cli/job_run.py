@@ -6,6 +6,7 @@ import math
 import os
 import re
 import sys
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import takewhile
 from pathlib import Path
@@ -13,13 +14,14 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_bytes, print_status, print_warning
+from meshd.adapters.terminal import print_bytes, print_status, print_warning, working
 from meshd.cli.completion import complete_node
 from meshd.cli.job import build_job, job_failure, send_job, wait_for_job
 from meshd.cli.job_result import mention_out_files
 from meshd.cli.job_stdin import STDIN_NAME, note_unread_stdin, spooled_stdin
 from meshd.cli.output import Home, Json, format_count
 from meshd.client.connection import Client, job_path
+from meshd.jobfiles.build import BuiltJob, build
 from meshd.jobfiles.content import Content
 from meshd.jobfiles.parser import JobDocument
 from meshd.jobfiles.read import check_job
@@ -29,6 +31,9 @@ from protocols.jobspec import RETRIES, Limits
 from protocols.types import SECOND
 
 Texts = list[str] | None
+
+Completion = Callable[[BuiltJob], None] | None
+"""A function that adds to a job what the keys of a job file cannot express."""
 
 Command = Annotated[
     list[str],
@@ -162,24 +167,56 @@ def run(
 
     Example: meshd job run --file slow.py -- python3 slow.py
     """
+    _check_stray_options(command)
+    is_own = command[0].startswith("./") and Path(command[0]).is_file()
+    keys = job_keys(env, shards, keep_going, retries, deadline, memory, output_size)
+    keys["command"] = command
+    keys["files"] = [*(file or ()), *command[:is_own]]
+    keys["placement"] = placement_keys(node, label, region, radius_km)
+    run_job(Client(home), keys, name, stdin=stdin, json=json)
+
+
+def job_keys(
+    env: Texts,
+    shards: int,
+    keep_going: bool,
+    retries: int | None,
+    deadline: str,
+    memory: str | None,
+    output_size: str | None,
+) -> dict[str, Any]:
+    """Return the keys of a job file for these options."""
     from meshd.sky.timescale import parse_duration  # imports NumPy
 
-    _check_stray_options(command)
     seconds = parse_duration(deadline) / SECOND
-    is_own = command[0].startswith("./") and Path(command[0]).is_file()
-    keys = {
-        "command": command,
-        "files": [*(file or ()), *command[:is_own]],
+    return {
         "env": dict(map(_variable, env or ())),
         "shards": shards,
         "keep_going": keep_going,
         "retries": RETRIES if retries is None else retries,
         "deadline_s": seconds,
         "limits": _limits(seconds, memory, output_size),
-        "placement": {"nodes": node or [], "labels": label or [], **_region(region, radius_km)},
     }
-    client = Client(home)
-    job, live = _submit_stdin(client, keys, name) if stdin else _submit(client, keys, name)
+
+
+def placement_keys(
+    nodes: Texts, labels: Texts, region: str | None, radius_km: float | None
+) -> dict[str, Any]:
+    """Return the `placement` table of a job file for these options."""
+    return {"nodes": nodes or [], "labels": labels or [], **_region(region, radius_km)}
+
+
+def run_job(
+    client: Client,
+    keys: dict[str, Any],
+    name: str | None,
+    *,
+    stdin: bool,
+    json: bool,
+    complete: Completion = None,
+) -> None:
+    """Submit the job that these keys of a job file describe, and print its output."""
+    job, live = (_submit_stdin if stdin else _submit)(client, keys, name, complete)
     _await(client, job, live=live, json=json)
 
 
@@ -228,7 +265,9 @@ def _region(place: str | None, radius_km: float | None) -> dict[str, Any]:
     return {} if place is None else {"region": {"place": place, **radius}}
 
 
-def _submit_stdin(client: Client, keys: dict[str, Any], name: str | None) -> tuple[str, bool]:
+def _submit_stdin(
+    client: Client, keys: dict[str, Any], name: str | None, complete: Completion
+) -> tuple[str, bool]:
     """Submit a job as `_submit` does, with standard input as its input.
 
     No shard is left without a line, since programs such as grep fail on an empty input.
@@ -243,13 +282,21 @@ def _submit_stdin(client: Client, keys: dict[str, Any], name: str | None) -> tup
                 f"meshd: standard input has {format_count(lines, 'line')}, so the job has "
                 f"{format_count(shards, 'shard')} instead of {keys['shards']}"
             )
-        return _submit(client, keys | {"input": str(path), "shards": shards}, name)
+        return _submit(client, keys | {"input": str(path), "shards": shards}, name, complete)
 
 
-def _submit(client: Client, keys: dict[str, Any], name: str | None) -> tuple[str, bool]:
+def _submit(
+    client: Client, keys: dict[str, Any], name: str | None, complete: Completion
+) -> tuple[str, bool]:
     """Submit a job built from job file keys, and return its id and whether its output is live."""
     title = Path(keys["command"][0]).name[:128]
-    built = build_job(check_job(JobDocument(keys, {}), Path(), "the job", title))
+    parsed = check_job(JobDocument(keys, {}), Path(), "the job", title)
+    if complete is None:
+        built = build_job(parsed)
+    else:  # Warnings about the program would not hold for the completed job.
+        with working("reading the job's files"):
+            built = build(parsed)
+        complete(built)
     if "input" in keys:
         built = built._replace(input_names=(STDIN_NAME,) * keys["shards"])
     if keys["shards"] == 1 and all(

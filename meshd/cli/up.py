@@ -138,6 +138,21 @@ CommandFlag = Annotated[
         "--sandbox. Default: not allowed.",
     ),
 ]
+PythonFlag = Annotated[
+    Texts,
+    _flag(
+        "--python",
+        help="Path of a Python to offer to executors and scripts. Can be repeated. Default: only "
+        "the daemon's own Python and those on its PATH.",
+    ),
+]
+EnvironmentsFlag = Annotated[
+    Number,
+    _flag(
+        "--environments-max-mb",
+        help="Disk space for the cached Python environments of jobs, in MiB. Default: 8192.",
+    ),
+]
 SandboxFlag = Annotated[
     Text,
     _flag(
@@ -350,6 +365,8 @@ def up(
     label: LabelFlag = None,
     accelerator: AcceleratorFlag = None,
     allow_command: CommandFlag = None,
+    python: PythonFlag = None,
+    environments_max_mb: EnvironmentsFlag = None,
     sandbox: SandboxFlag = None,
     accept_jobs: AcceptFlag = None,
     trust: TrustFlag = None,

@@ -42,7 +42,7 @@ DEADLINE_S = 604_800.0
 ESTIMATE_S = 30.0
 """Default time for which a node must still qualify, and have power, in order to get a worker."""
 
-_ONE_CORE = {
+ONE_CORE = {
     "OMP_NUM_THREADS": "1",
     "OPENBLAS_NUM_THREADS": "1",
     "MKL_NUM_THREADS": "1",
@@ -57,6 +57,8 @@ _LIMITS = ("memory_mb", "scratch_mb", "wall_s")
 class WorkerOptions(TypedDict, total=False):
     """The options of `Mesh.executor` that have the same meaning as the keys of a job file."""
 
+    requirements: Sequence[str]
+    """Packages for the workers, as pip takes them. The workers then see no other packages."""
     name: str
     """The start of the names of the workers' jobs. The default is the name of the script."""
     labels: Sequence[str]
@@ -109,6 +111,10 @@ def open_executor(
     if setup is not None and setup.needs:
         raise ValueError("a stored value belongs to another executor; pass the value itself")
     job = worker_job(options)
+    if requirements := options.get("requirements"):
+        from meshd.client.requirements import add_requirements
+
+        add_requirements(client, job, requirements, may_wait=bool(wait_s))
     upload(client, job.blobs)
     executor = MeshExecutor(ExecutorSession(client, retries, setup), workers)
     wait_s = wait_s and min(wait_s, sys.float_info.max)  # JSON has no infinity
@@ -148,12 +154,13 @@ def _job_document(options: dict[str, Any]) -> dict[str, Any]:
         if name not in known:
             raise TypeError(f"executor() has no option {name!r}{did_you_mean(name, known)}")
     given = {name: value for name, value in options.items() if value is not None}
+    given.pop("requirements", None)  # They are added to the job once it has been built.
     for name in ("labels", "nodes", "files"):
         if isinstance(given.get(name), str | os.PathLike):
             given[name] = [given[name]]
     if isinstance(given.get("region"), str):
         given["region"] = {"place": given["region"]}
-    given["env"] = _ONE_CORE | dict(given.get("env", {}))
+    given["env"] = ONE_CORE | dict(given.get("env", {}))
     placement = _changed(given.pop("placement", Placement()))
     limits = {"memory_mb": MEMORY_MB, "wall_s": WALL_S} | _changed(given.pop("limits", Limits()))
     placement |= {name: given.pop(name) for name in Placement.__struct_fields__ if name in given}

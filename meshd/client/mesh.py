@@ -13,6 +13,8 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Unpack
 from urllib.parse import urlencode
 
+from msgspec.structs import replace
+
 from meshd.client.connection import Client, job_path
 from meshd.client.executor_options import WorkerOptions, open_executor
 from meshd.client.out_files import save_out_files, unreported_error
@@ -22,6 +24,7 @@ from meshd.jobfiles.build import BuiltJob, build
 from meshd.jobfiles.parser import JobDocument
 from meshd.jobfiles.read import check_job, read_job
 from meshd.jobfiles.schema import Job
+from meshd.python_version import python_version
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.letter import INBOX
 
@@ -134,14 +137,14 @@ class Mesh:
                 can run the job, "book-full" if the daemon has too many running jobs, or
                 "store-full" if it has no room for the files.
         """
-        accepted = submit_job(self._client, _built(job, folder, split), id)
+        accepted = submit_job(self._client, _built(self._client, job, folder, split), id)
         for warning in accepted.get("warnings", ()):
             _log.warning(warning)
         return str(accepted["job"])
 
     def run(
         self, job: Job | Path, id: str | None = None, folder: Path | None = None, split: int = 1
-    ) -> list[bytes]:
+    ) -> list[Any]:
         """Submit a job, wait for it to finish and return its outputs.
 
         This is equivalent to `submit`, `wait` and `result`, but usually takes a single request.
@@ -154,13 +157,17 @@ class Mesh:
             split: Number of pipeline stages into which the job's ONNX model is split.
 
         Returns:
-            The output of each shard, in shard order.
+            The output of each shard as bytes, in shard order. For a `Job` with a `function`, the
+                function's result for each item, as from `values`.
 
         Raises:
             MeshError: "job-failed" if the job fails or is cancelled, or any other error of `submit`
                 and `result`.
         """
-        built = _built(job, folder, split)
+        outputs = self._run(_built(self._client, job, folder, split), id)
+        return _values(outputs) if isinstance(job, Job) and job.function is not None else outputs
+
+    def _run(self, built: BuiltJob, id: str | None) -> list[bytes]:
         try:
             accepted, *ended = self._client.lines_of(
                 "/v1/jobs/run", **send_files(self._client, built, id)
@@ -238,6 +245,21 @@ class Mesh:
                 failed or was cancelled.
         """
         return [self._client.output(row) for row in self._client.outputs(id)]
+
+    def values(self, id: str) -> list[Any]:
+        """Wait for a `Job(function=..., items=...)`, and return its results in the items' order.
+
+        The results are unpickled, which trusts the nodes that computed them.
+
+        Args:
+            id: The job's id.
+
+        Raises:
+            InputError: "wrong-kind" if the job ran no function.
+            MeshError: "job-failed" if the function raised, or another error of `wait` or `result`.
+        """
+        self.wait(id)
+        return _values(self.result(id))
 
     def outputs(self, id: str, folder: Path | str, *, partial: bool = False) -> list[Path]:
         """Download the files that a job's programs wrote to `out/`, except `result` and `state`.
@@ -559,8 +581,38 @@ class Mesh:
         self._client.post(f"/v1/mail/{letter.number}/taken")
 
 
-def _built(job: Job | Path, folder: Path | None, split: int) -> BuiltJob:
+def _values(outputs: list[bytes]) -> list[Any]:
+    from meshd.client.function_job import values_in  # imports cloudpickle
+
+    return values_in(outputs)
+
+
+def _built_python(client: Client, job: Job, folder: Path, split: int) -> BuiltJob:
+    """Build a job that has a function or requirements, and so needs this version of Python."""
+    from meshd.client.function_job import build_function_job
+    from meshd.client.requirements import add_requirements
+
+    if split != 1:
+        raise InputError("usage", "only an ONNX model can be split into stages")
+    if job.function is not None or job.items is not None:
+        built = build_function_job(job, folder)
+    elif all(tuple(work.command[:1]) == ("python",) for work in job.works.values()):
+        document = JobDocument(replace(job, requirements=()).to_document(), {})
+        built = build(check_job(document, folder, "the job", "job"))
+    else:
+        message = "'requirements' needs a 'function', or a command that starts with \"python\""
+        raise InputError("bad-job-file", message)
+    built.spec["python"] = python_version()
+    add_requirements(client, built, job.requirements or ())
+    return built
+
+
+def _built(client: Client, job: Job | Path, folder: Path | None, split: int) -> BuiltJob:
     """Validate a job or job file, log its warnings, and build its specification and blobs."""
+    if isinstance(job, Job):
+        if job.function is not None or job.items is not None or job.requirements:
+            return _built_python(client, job, Path(folder or Path.cwd()), split)
+        job = replace(job, requirements=())
     if isinstance(job, Job):
         document = JobDocument(job.to_document(), {})
         written = check_job(document, Path(folder or Path.cwd()), "the job", "job")

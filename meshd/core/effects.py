@@ -7,7 +7,7 @@ from typing import Literal
 
 from msgspec import UNSET, UnsetType
 
-from protocols.jobspec import NO_OPTIONS, RunOptions, part_cids
+from protocols.jobspec import NO_OPTIONS, RunOptions
 from protocols.priority import Priority
 from protocols.record import Orbit
 from protocols.types import Cid, Duration, Instant, JobId, LinkId, NodeId, PacketId
@@ -109,7 +109,7 @@ class RunShard:
     def cids(self) -> tuple[Cid, ...]:
         """The content ids of all blobs that the shard needs in order to run."""
         own = tuple(cid for cid in (self.model, self.state) if cid is not None)
-        return (*own, *self.inputs, *(cid for _, cid in self.files), *part_cids(self.options.parts))
+        return (*own, *self.inputs, *(cid for _, cid in self.files), *self.options.cids)
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,6 +8,7 @@ receive a `DaemonContext`.
 from __future__ import annotations
 
 import math
+import os
 import secrets
 import sys
 from collections.abc import AsyncGenerator, Callable
@@ -69,13 +70,18 @@ from meshd.forwarding.failure_detector import HEARTBEAT_NS
 from meshd.jobs.shard_runner import WorkPolicy
 from meshd.node import Node, NodeConfig, work_at
 from meshd.power.spacecraft import spacecraft_named
+from meshd.python_version import python_platform
 from meshd.recording import Journal, RecordingHeader
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.sky.places import site_in
 from meshd.workers.accelerators import detect_accelerators
+from meshd.workers.environments import ENVIRONMENTS_FOLDER, EnvironmentCache
+from meshd.workers.interpreters import find_interpreters
 from meshd.workers.pool import ShardExecutor, WorkerPool
+from meshd.workers.pythons import NodePythons
 from meshd.workers.sandbox.policy import Sandbox
 from protocols.errors import MeshError
+from protocols.features import ACCELERATOR, PLATFORM, PYTHON
 from protocols.jobspec import CPU
 from protocols.link import Instance
 from protocols.types import SECOND, NodeId
@@ -157,8 +163,18 @@ class DaemonEnvironment:
             rng = Random(f"upsets/{self.seed(daemon)}")
             where = partial(upset_strength, daemon.node.router, daemon.site, self.clock)
             injector = UpsetInjector(config.upsets, where, rng)
+        cache = EnvironmentCache(
+            daemon.home / ENVIRONMENTS_FOLDER, config.environments_max_mb << 20
+        )
+        pythons = NodePythons(daemon.interpreters, cache)
         return ShardExecutor(
-            self.pool, daemon.blobs, post, config.allow_command, injector, daemon.accelerators
+            self.pool,
+            daemon.blobs,
+            post,
+            config.allow_command,
+            injector,
+            daemon.accelerators,
+            pythons,
         )
 
     def seed(self, daemon: Daemon) -> str | int:
@@ -210,6 +226,8 @@ class Daemon:
         self.name = config.name or self.site
         offered = config.accelerator or (detect_accelerators() if shared.standalone else ())
         self.accelerators = tuple(name for name in offered if name != CPU)
+        is_searched = config.allow_command and shared.standalone
+        self.interpreters = find_interpreters(config.python, os.environ if is_searched else {})
         self.started_at = 0
         self._stop = trio.Event()
 
@@ -327,8 +345,15 @@ class Daemon:
             pace=math.ceil(max(1.0, clock.speed)),
             labels=config.label,
             instance=_new_instance(clock) if self.shared.standalone else None,
-            features=features_with(self.plan_source, self.accelerators),
+            features=features_with(self.plan_source, self._machine_features()),
         )
+
+    def _machine_features(self) -> list[str]:
+        """Return the features for this machine's Pythons, their platform and its accelerators."""
+        features = [PYTHON + version for version in self.interpreters]
+        if self.config.allow_command and self.shared.standalone:
+            features.append(PLATFORM + python_platform())
+        return features + [ACCELERATOR + name for name in self.accelerators]
 
     def _make_recorder(self, node_config: NodeConfig, seed: str | int) -> Recorder | None:
         """Create the flight recorder, or return None if `--record` is not set.

@@ -21,18 +21,10 @@ from meshd.adapters.lost_store import STORE
 from meshd.core import Note, SkyRulesChanged
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import PlanSource
-from meshd.python_version import python_version
 from meshd.sky.element_schedule import TICK_NS
 from meshd.sky.timescale import format_time
 from protocols.errors import MeshError
-from protocols.features import (
-    ACCELERATOR,
-    NODE_FEATURES,
-    PYTHON,
-    SKY_RULES_2,
-    STREAMS,
-    accelerators_in,
-)
+from protocols.features import ACCELERATOR, NODE_FEATURES, PLATFORM, PYTHON, SKY_RULES_2, STREAMS
 from protocols.types import SECOND, Instant
 
 STATE = "sky-rules"
@@ -81,10 +73,9 @@ def _feature(since: Instant) -> str:
     return f"{SKY_RULES_2}@{since // SECOND}"
 
 
-def features_with(source: PlanSource | None, accelerators: Iterable[str]) -> tuple[str, ...]:
-    """Return the features that a daemon advertises, including its sky rules and accelerators."""
-    offered = (ACCELERATOR + name for name in accelerators)
-    return (*_features_by_rules(source), STREAMS, PYTHON + python_version(), *offered)
+def features_with(source: PlanSource | None, offered: Iterable[str]) -> tuple[str, ...]:
+    """Return the features that a daemon advertises: its release's, its sky rules' and `offered`."""
+    return (*_features_by_rules(source), STREAMS, *offered)
 
 
 def _features_by_rules(source: PlanSource | None) -> tuple[str, ...]:
@@ -148,7 +139,9 @@ async def follow_sky_rules(context: DaemonContext) -> None:
             )
             for each in (source.first_rules, source)
         ]
-        features = features_with(source, accelerators_in(context.node.config.features))
+        machine = (ACCELERATOR, PLATFORM, PYTHON)
+        offered = (name for name in node.config.features if name.startswith(machine))
+        features = features_with(source, offered)
         if (event := SkyRulesChanged(features, tuple(ids))) != last:
             context.driver.post(last := event)
         await trio.sleep(REVIEW_S)

@@ -245,6 +245,7 @@ def _job_faults(
         if not job.stages:
             yield DocumentFault(("stages",), "there is no stage to run")
         yield from stage_faults(job.stages)
+    yield from _python_faults(data)
     counts = shard_counts(job)
     for name, work in job.works.items():
         place: Place = ("stages", name) if job.stages else ()
@@ -265,6 +266,14 @@ def _job_faults(
             faults += content_faults(work, folder, counts.get(name, 1))
         yield from (DocumentFault((*place, key), message) for key, message in faults)
     yield from _region_faults(job)
+
+
+def _python_faults(data: dict[str, Any]) -> Iterator[DocumentFault]:
+    """Yield an error for each key that only a `Job` in a Python program can have."""
+    for key in ("function", "items", "requirements"):
+        if key in data:
+            message = f"{key!r} is only for a Job in Python; run a script with `meshd run SCRIPT`"
+            yield DocumentFault((key,), message)
 
 
 def _work_faults(work: WorkSpec, label: str) -> Iterator[tuple[str, str]]:

@@ -211,6 +211,12 @@ class Job(WorkSpec, frozen=True, kw_only=True):
     stages: dict[Annotated[str, Meta(min_length=1, max_length=128)], Stage] = field(
         default_factory=dict
     )
+    function: Any = None
+    """A Python function to apply to each of `items`, instead of a program. Not for job files."""
+    items: Any = None
+    """The function's arguments, which are divided into `shards` batches. Not for job files."""
+    requirements: Any = ()
+    """Packages for a function, or for a command that starts with "python". Not for job files."""
 
     @property
     def works(self) -> dict[str, WorkSpec]:

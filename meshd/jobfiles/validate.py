@@ -30,6 +30,8 @@ FAULTS_MAX = 20
 def spec_faults(spec: JobSpec) -> list[str]:
     """Return a message for each reason why the job cannot run, or an empty list if it is valid."""
     faults = [*_stage_faults(spec), *_verify_faults(spec)]
+    if spec.environments and not spec.python:
+        faults.append("it has 'environments', which need the version in 'python'")
     for index, shard in enumerate(spec.shards):
         if len(faults) > FAULTS_MAX:
             return [*faults[:FAULTS_MAX], "and more"]

@@ -72,6 +72,7 @@ from protocols.job import (
     Steal,
     Yield,
 )
+from protocols.platforms import platform_in
 from protocols.record import Beacon, Presence
 from protocols.types import Duration, Instant, JobId, NodeId
 
@@ -130,6 +131,7 @@ class Scheduler:
             router.local_health,
             revision,
             lambda node: revision >= 2 and accepts_batches(router, node),
+            lambda: platform_in(own.presence.features if (own := router.members.get(me)) else ()),
         )
         self.sink = Sink(me, receipts.take_byte_hops, router.pace, revision)
         self.stealing = WorkStealing(me, self.loads, self.runner, router.pace)

@@ -56,7 +56,7 @@ from protocols.job import (
     Release,
     Renew,
 )
-from protocols.jobspec import part_cids
+from protocols.platforms import best_platform
 from protocols.receipt import BATCH_SHARDS_MAX, WorkReceipt
 from protocols.record import Beacon
 from protocols.types import MILLISECOND, SECOND, Cid, Duration, Instant, JobId, NodeId
@@ -132,7 +132,10 @@ class ShardRunner:
         health: LocalHealth | None = None,
         revision: int = REVISION,
         accepts_batches: Callable[[NodeId], bool] = lambda node: False,
+        platform: Callable[[], str] = str,
     ) -> None:
+        self._platform = platform
+        """Returns this node's platform for Python wheels, or "" if it has none."""
         self._accepts_batches = accepts_batches
         self._unreported: list[tuple[HeldShard, WorkReceipt | None, bytes | None]] = []
         """Ended shards waiting to be reported together, each with its receipt and small output."""
@@ -213,6 +216,7 @@ class ShardRunner:
             late = Decline(*lease, self.supply.shortage, begins or now + UNFORESEEN_NS)
             return [self._messenger.send(scheduler, late, now)]
         run = f"{offer.job}/{offer.shard}/{offer.epoch}"
+        offer = _with_own_wheels(offer, self._platform)
         shard = HeldShard(scheduler, offer, run, RunState.FETCHING, (), now)
         shard.missing = tuple(dict.fromkeys(cid for cid, _ in shard.blobs))
         self.held[lease] = self._fetching[lease] = shard
@@ -609,7 +613,7 @@ class HeldShard:
         model = [(cid, home) for cid in (offer.model, offer.state) if cid is not None]
         files = [(file.cid, home) for file in offer.files]
         if offer.options is not None:
-            files += [(cid, home) for cid in part_cids(offer.options.parts)]
+            files += [(cid, home) for cid in offer.options.cids]
         return [*model, *((given.cid, given.node) for given in offer.inputs), *files]
 
     @property
@@ -668,6 +672,17 @@ class HeldShard:
             given_options=offer.options or UNSET,
             scratch_bytes_max=UNSET if scratch_mb is UNSET else scratch_mb * MEGABYTE,
         )
+
+
+def _with_own_wheels(offer: Offer, platform: Callable[[], str]) -> Offer:
+    """Return an offer without the wheels for other platforms, so that they are not fetched."""
+    options = offer.options
+    if options is None or len(options.environments) < 2:
+        return offer
+    best = best_platform(options.environments, platform())
+    if best is None:
+        return offer
+    return replace(offer, options=replace(options, environments={best: options.environments[best]}))
 
 
 def expected_run_ns(offer: Offer) -> Duration:

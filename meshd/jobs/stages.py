@@ -159,6 +159,7 @@ def _options(spec: JobSpec, shard: ShardSpec) -> RunOptions | None:
     work = spec.work(shard)
     options = RunOptions(
         python=spec.python or None,
+        environments=spec.environments or {},
         piped=bool(spec.piped),
         env=work.env or {},
         accelerator=spec.accelerator or CPU,

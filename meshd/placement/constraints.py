@@ -23,6 +23,7 @@ from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
 from protocols.features import ACCELERATOR, PYTHON, features_of
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, PlacementSpec
+from protocols.platforms import best_platform, platform_in, pythons_in
 from protocols.types import Duration, Instant, NodeId
 
 CERTIFICATES_MAX = 16_384
@@ -151,6 +152,8 @@ class PlacementConstraints:
             yield self._accelerator(job.accelerator)
         if job.python:
             yield self._python(job.python)
+        if job.environments:
+            yield self._platform(tuple(job.environments))
         if spec.nodes:
             named = frozenset(spec.nodes)
             yield lambda node, start, end: "" if node in named else "it is not in placement.nodes"
@@ -192,8 +195,17 @@ class PlacementConstraints:
             features = member.presence.features if member else ()
             if PYTHON + version in features:
                 return ""
-            offered = [name.removeprefix(PYTHON) for name in features if name.startswith(PYTHON)]
-            return f"it has no Python {version}; it offers {', '.join(offered) or 'none'}"
+            offered = ", ".join(pythons_in(features)) or "none"
+            return f"it has no Python {version}; it offers {offered}, and `--python PATH` adds one"
+
+        return check
+
+    def _platform(self, platforms: tuple[str, ...]) -> Check:
+        def check(node: NodeId, start: Instant, end: Instant) -> str:
+            member = self._router.members.get(node)
+            own = platform_in(member.presence.features if member else ())
+            is_served = best_platform(platforms, own) is not None
+            return "" if is_served else f"the job has no wheels for its platform {own!r}"
 
         return check
 

@@ -8,8 +8,8 @@ codes:
 "ok", "stopped", "wall-limit", "memory-limit", "output-limit", "scratch-limit", "open-files-limit",
 "fuel-limit", "bad-model", "bad-module", "bad-input", "unknown-import", "wasm-failed",
 "out-files-limit", "command-failed", "no-accelerator", "command-not-allowed", "blob-missing",
-"executor-full" or "crashed". If the output cannot be stored, the code is "store-full",
-"store-failed" or "blob-too-large".
+"environment-failed", "executor-full" or "crashed". If the output cannot be stored, the code is
+"store-full", "store-failed" or "blob-too-large".
 
 A `_Run` tracks one run from the queue until its output is in the blob store. While a program runs,
 a `CheckpointWatcher` copies the checkpoints that it saves.
@@ -36,8 +36,11 @@ from meshd.core import Event, RunShard, ShardCheckpointed, ShardFinished, ShardL
 from meshd.workers.child.limits import out_of_memory
 from meshd.workers.child.run_folder import RunFolder
 from meshd.workers.compiled_modules import CompiledModules
+from meshd.workers.environments import ENVIRONMENTS_FOLDER, EnvironmentCache
+from meshd.workers.interpreters import own_interpreter
 from meshd.workers.pipe import UNLOADABLE, Assignment
 from meshd.workers.process import WorkerProcess
+from meshd.workers.pythons import NodePythons
 from meshd.workers.sandbox.beneath import open_beneath
 from meshd.workers.sandbox.peers import descends_from
 from meshd.workers.sandbox.policy import Sandbox
@@ -101,8 +104,12 @@ class ShardExecutor:
         allow_commands: bool = False,
         inject_upset: InjectUpset | None = None,
         accelerators: tuple[str, ...] = (),
+        pythons: NodePythons | None = None,
     ) -> None:
         self.pool = pool
+        self.pythons = pythons or NodePythons(
+            own_interpreter(), EnvironmentCache(blobs.folder.with_name(ENVIRONMENTS_FOLDER))
+        )
         self.modules = CompiledModules(
             blobs.folder.with_name(COMPILED_FOLDER), sandbox=pool.sandbox
         )
@@ -128,6 +135,7 @@ class ShardExecutor:
             shard,
             self.blobs,
             self.modules,
+            self.pythons,
             self._post,
             self._finish,
             self.inject_upset,
@@ -331,12 +339,11 @@ class _Run:
     shard: RunShard
     blobs: BlobStore
     modules: CompiledModules
+    pythons: NodePythons
     post: Post
     finish: Callable[[ShardFinished], None]
     inject_upset: InjectUpset | None = None
     accelerators: tuple[str, ...] = ()
-    exposed: tuple[Path, ...] = ()
-    """Further folders that the sandbox lets a command read, even inside the daemon's home."""
     stopped: bool = False
     scope: trio.CancelScope = field(default_factory=trio.CancelScope)
     """The cancel scope of the current wait for the worker; cancelling it forces a check."""
@@ -379,6 +386,8 @@ class _Run:
         WebAssembly is compiled first, so the time and memory for that are not the shard's.
         """
         shard = self.shard
+        if shard.kind == "command" and shard.options.python:
+            return await self._assign_python(worker, task)
         if shard.kind == "wasm" and shard.model is not None:
             cids = shard.options.parts.get(shard.model, (shard.model,))
             parts = [Path(task.files[cid]) for cid in cids]
@@ -398,8 +407,20 @@ class _Run:
                 if finished.code != UNLOADABLE:
                     return finished
                 self.modules.discard(compiled)
-        await worker.send(task, self.exposed)
+        await worker.send(task)
         return await self._watch(worker)
+
+    async def _assign_python(self, worker: WorkerProcess, task: Assignment) -> ShardFinished:
+        """Run a command with the Python that it requires, building its environment if necessary."""
+        async with contextlib.AsyncExitStack() as in_use:
+            with trio.CancelScope() as self.scope:
+                if not self.stopped:
+                    prepared = self.pythons.prepared(self.shard, task.files)
+                    shard, exposed = await in_use.enter_async_context(prepared)
+            if self.stopped:
+                return self.ended(*_STOPPED)
+            await worker.send(task._replace(shard=shard), exposed)
+            return await self._watch(worker)
 
     async def _take_archive(self, packed: Path, finished: ShardFinished) -> ShardFinished:
         """Move the archive of a program's files, if any, out of the reach of the next program."""

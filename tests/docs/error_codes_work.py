@@ -10,6 +10,15 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A file that the job names does not exist.",
             "Check the path, which is relative to the job file.",
         ),
+        "bad-requirement": (
+            "A Python requirement is invalid or unknown, conflicts, or has no wheel for the nodes.",
+            "Change the requirement that the message names, or build a wheel for it.",
+        ),
+        "bad-script": (
+            "A script is not Python source, or its header (PEP 723) is invalid.",
+            "Correct what the message names.",
+        ),
+        "no-uv": ("uv, which resolves requirements, is not installed.", "Run `pip install uv`."),
         "file-too-large": ("A file exceeds its size limit.", "Split the file."),
         "bad-folder": (
             "A folder holds a symbolic link or a special file, or cannot be read or written.",
@@ -123,6 +132,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Start the node with `--allow-command`.",
         ),
         "command-failed": ("The program exited with an error.", "See `meshd job logs`."),
+        "environment-failed": (
+            "The node cannot build the job's Python environment, or has no room for it.",
+            "Raise `--environments-max-mb` on the node, or require fewer packages.",
+        ),
         "bad-module": ("The WebAssembly module cannot be started.", "Build it for WASI preview 1."),
         "unknown-import": (
             "The module has imports that WASI preview 1 does not provide.",

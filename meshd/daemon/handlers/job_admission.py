@@ -22,6 +22,7 @@ from meshd.trust.policy import TrustPolicy
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.features import accelerators_in, best_first, features_of
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec
+from protocols.platforms import pythons_in
 from protocols.record import Beacon
 from protocols.types import SECOND, Instant, NodeId
 
@@ -122,6 +123,7 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
         elif not any(beacon.slots for beacon in beacons.values()):
             hint += "; each is drained (meshd undrain ends that), or needs --slots above 0"
         raise MeshError("no-candidates", message + hint)
+    _check_python(context, spec, beacons)
     nodes = list(beacons)
     refused = PlacementConstraints(context.node.router).permanent_reasons(spec, nodes)
     able_nodes = [n for n in nodes if n not in refused and beacons[n].slots and beacons[n].kinds]
@@ -134,6 +136,23 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
         more = f", and verify = {spec.verify!r} asks for {copies}" if able_nodes else ""
         raise MeshError("no-candidates", message + more)
     return able_nodes
+
+
+def _check_python(context: DaemonContext, spec: JobSpec, beacons: dict[NodeId, Beacon]) -> None:
+    """Raise "no-candidates", with the versions on offer, if no node has a job's Python."""
+    if not spec.python:
+        return
+    members = context.node.router.members
+    able = (node for node, beacon in beacons.items() if "command" in beacon.kinds and beacon.slots)
+    offered = pythons_in(
+        name for node in able if node in members for name in members[node].presence.features
+    )
+    if offered and spec.python not in offered:
+        raise MeshError(
+            "no-candidates",
+            f"no node offers Python {spec.python}; the nodes offer {', '.join(offered)}. Use one "
+            "of these, or start a node with `meshd up --python PATH`",
+        )
 
 
 def needs_one_accelerator(spec: JobSpec) -> bool:

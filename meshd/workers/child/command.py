@@ -19,7 +19,7 @@ import psutil
 from meshd.core import RunShard
 from meshd.workers.child import limits
 from meshd.workers.child.process_tree import ProcessTree
-from meshd.workers.child.python_command import open_stdin, python_program
+from meshd.workers.child.python_command import open_stdin
 from meshd.workers.child.run_folder import RunFolder, is_program
 from meshd.workers.child.watch import SAMPLE_S, FileWatch, MemoryWatch
 from meshd.workers.sandbox.confinement import Confinement, confining
@@ -167,7 +167,10 @@ def _spawn(
 
     stdin, stdout, stderr = streams
     rlimits = limits.for_command(shard)
-    environment = limits.environment(folder) | shard.options.env
+    environment = limits.environment(folder)
+    if shard.options.environments:  # The wheels' programs are beside the environment's Python.
+        environment["PATH"] = f"{Path(shard.command[0]).parent}{os.pathsep}{environment['PATH']}"
+    environment |= shard.options.env
     return subprocess.Popen(
         [*_program(shard, folder, environment["PATH"]), *shard.command[1:]],
         stdin=stdin,
@@ -190,8 +193,6 @@ def _program(shard: RunShard, folder: Path, search_path: str) -> list[str]:
         MeshError: "command-failed" if the program is not found.
     """
     name = shard.command[0]
-    if name == "python" and shard.options.python:
-        return [python_program(shard.options.python)]
     folders = os.pathsep.join(str(folder / entry) for entry in search_path.split(os.pathsep))
     if "/" not in name and shutil.which(name, path=folders):
         return [name]

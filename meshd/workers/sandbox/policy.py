@@ -40,7 +40,7 @@ DEVICE_FOLDER = Path("/dev")
 _DEVICE_NAMES = ("nvidia*", "dri", "kfd", "accel", "dxg", "nvhost*", "nvmap", "nvgpu", "davinci*")
 """Patterns for the names in /dev of GPUs and neural processors."""
 
-_LINKED = ("blobs", "compiled", "identity.key", "store.db")
+_LINKED = ("blobs", "compiled", "environments", "identity.key", "store.db")
 """The entries of a home that are hidden even if they are symbolic links to another place."""
 
 

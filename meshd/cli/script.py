@@ -1,0 +1,168 @@
+"""The `meshd run` command, which runs a Python script with the dependencies in its header."""
+
+from __future__ import annotations
+
+import io
+import tokenize
+from pathlib import Path
+from typing import Annotated, Any
+
+import typer
+
+from meshd.adapters.terminal import print_warning
+from meshd.cli import job_run
+from meshd.cli.output import Home, Json
+from meshd.client.connection import Client
+from meshd.client.executor_options import MEMORY_MB
+from meshd.client.requirements import add_requirements, eligible_nodes
+from meshd.dependencies.script_header import ScriptHeader, parse_header
+from meshd.jobfiles.build import BuiltJob
+from meshd.jobfiles.content import Content
+from meshd.python_version import python_version
+from protocols.errors import InputError, MeshError
+from protocols.platforms import pythons_in
+
+SCRIPT_BYTES_MAX = 16 << 20
+"""Maximum size of a script."""
+
+Script = Annotated[Path, typer.Argument(metavar="SCRIPT", help="Python script to run.")]
+Arguments = Annotated[
+    job_run.Texts,
+    typer.Argument(metavar="[-- ARG...]", help="Arguments for the script, after a double dash."),
+]
+Packages = Annotated[
+    job_run.Texts,
+    typer.Option("--with", help="Further requirement, or the path of a wheel. Can be repeated."),
+]
+Version = Annotated[
+    str | None,
+    typer.Option(
+        "--python",
+        metavar="VERSION",
+        help="Minor version of Python, such as 3.12. Default: that of meshd if the script accepts "
+        "it and a node offers it, otherwise the newest such version.",
+    ),
+]
+Memory = Annotated[
+    str,
+    typer.Option(
+        "--memory",
+        "--memory-mb",
+        metavar="SIZE",
+        help="Memory limit of each shard, such as 2G, or a number of MiB.",
+    ),
+]
+
+RUN_DETAILS = """\
+The dependencies in the script's header (PEP 723) are resolved here with uv, and sent to the node as
+wheels. Add the script's own modules and data with --file. Ctrl-C cancels the job.
+
+Example: meshd run analyse.py --region Tokyo -- --threshold 0.8"""
+"""The help text of `meshd run` after its first line."""
+
+
+def run(
+    script: Script,
+    arguments: Arguments = None,
+    packages: Packages = None,
+    python: Version = None,
+    file: job_run.Files = None,
+    env: job_run.Variables = None,
+    stdin: job_run.Stdin = False,
+    shards: job_run.Shards = 1,
+    keep_going: job_run.KeepGoing = False,
+    retries: job_run.Retries = None,
+    memory: Memory = str(MEMORY_MB),
+    output_size: job_run.OutputSize = None,
+    node: job_run.Nodes = None,
+    label: job_run.Labels = None,
+    region: job_run.Region = None,
+    radius_km: job_run.Radius = None,
+    deadline: job_run.Deadline = "10m",
+    name: job_run.JobId = None,
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Run a Python script on the mesh, with the dependencies that it declares."""
+    source = _read_script(script)
+    header = parse_header(_decoded(source, script), str(script))
+    path = _path_in_job(script)
+    keys = job_run.job_keys(env, shards, keep_going, retries, deadline, memory, output_size)
+    keys["name"] = script.name[:128]
+    keys["command"] = ["python", "-u", f"./{path}", *(arguments or ())]
+    keys["files"] = file or []
+    keys["placement"] = job_run.placement_keys(node, label, region, radius_km)
+    client = Client(home)
+
+    def complete(job: BuiltJob) -> None:
+        if all(each["path"] != path for each in job.spec["files"]):
+            job.spec["files"].append({"path": path, "cid": job.blobs.add(Content.of(source))})
+        job.spec["python"] = _choose_python(client, job.spec["placement"], header, python)
+        add_requirements(client, job, [*header.dependencies, *(packages or ())], warn=print_warning)
+
+    job_run.run_job(client, keys, name, stdin=stdin, json=json, complete=complete)
+
+
+def _read_script(script: Path) -> bytes:
+    try:
+        with script.open("rb") as file:
+            source = file.read(SCRIPT_BYTES_MAX + 1)
+    except OSError as error:
+        hint = "" if script.suffix == ".py" else "; other programs run with `meshd job run`"
+        raise InputError("missing-file", f"cannot read {script}: {error.strerror}{hint}") from None
+    if len(source) > SCRIPT_BYTES_MAX:
+        raise InputError("bad-script", f"{script} exceeds the limit of {SCRIPT_BYTES_MAX:,} bytes")
+    if script.suffix in (".toml", ".json"):
+        raise InputError("usage", f"{script} is not a script; try: meshd job submit {script}")
+    return source
+
+
+def _decoded(source: bytes, script: Path) -> str:
+    """Decode a script as Python does (PEP 263), with universal newlines."""
+    try:
+        encoding, _ = tokenize.detect_encoding(io.BytesIO(source).readline)
+        if b"\0" in source:
+            raise ValueError("it has NUL bytes")
+        return io.TextIOWrapper(io.BytesIO(source), encoding).read()
+    except (SyntaxError, ValueError, LookupError) as error:
+        message = f"{script} is not Python source ({error}); save it as UTF-8"
+        raise InputError("bad-script", message) from None
+
+
+def _path_in_job(script: Path) -> str:
+    """Return the script's path below the working directory, so that it stays beside its modules."""
+    from meshd.workers.child.run_folder import RESERVED_NAMES
+
+    path = script.absolute()
+    if path.is_relative_to(Path.cwd()) and ".." not in path.parts:
+        relative = path.relative_to(Path.cwd())
+        if relative.parts[0] not in RESERVED_NAMES:
+            return str(relative)
+    return f"{script.name}.py" if script.name in RESERVED_NAMES else script.name
+
+
+def _choose_python(
+    client: Client, placement: dict[str, Any], header: ScriptHeader, asked: str | None
+) -> str:
+    """Return the minor version of Python that runs a script.
+
+    Raises:
+        InputError: "usage" if the version that was asked for is invalid or not accepted.
+        MeshError: "no-candidates" if the nodes offer no version that the script accepts.
+    """
+    wanted = f"the script requires Python {header.requires_python}"
+    if asked is not None and not pythons_in([f"python.{asked}"]):
+        raise InputError("usage", f"--python takes a minor version such as 3.12, not {asked!r}")
+    if asked is not None and not header.share_allowed(asked):
+        raise InputError("usage", f"{wanted}, not {asked}")
+    offered = pythons_in(name for node in eligible_nodes(client, placement) for name in node)
+    allowed = [version for version in offered if header.share_allowed(version)]
+    if offered and not allowed:
+        message = f"{wanted}, but the nodes offer {', '.join(offered)}"
+        raise MeshError("no-candidates", f"{message}; add one with `meshd up --python PATH`")
+    # If nothing is offered, the daemon explains why no node qualifies.
+    version = asked or (python_version() if python_version() in allowed else None)
+    version = version or (allowed or [python_version()])[-1]
+    if 0 < header.share_allowed(version) < 1:
+        print_warning(f"{wanted}, and any patch release of {version} may run it")
+    return version

@@ -1,0 +1,173 @@
+"""Turns `Job(function=f, items=xs)` into a command whose shards are batches, and reads its results.
+
+Such a job outlives its submitter, so it carries all that it needs: the function, the source of the
+caller's own modules that it uses, and the wheels of its requirements.
+"""
+
+from __future__ import annotations
+
+import ast
+import io
+import pickle
+import re
+import sys
+import zipfile
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from msgspec.structs import replace
+
+from meshd.client.executor_options import MEMORY_MB, ONE_CORE, WALL_S
+from meshd.executor.own_modules import OwnModules
+from meshd.executor.pickling import pickled
+from meshd.executor.program import PROGRAM_FILE, worker_program
+from meshd.executor.worker.batch import RESULTS_MAGIC
+from meshd.executor.worker.frames import PACKAGE
+from meshd.jobfiles.build import BuiltJob, build
+from meshd.jobfiles.content import Content
+from meshd.jobfiles.parser import JobDocument
+from meshd.jobfiles.read import check_job
+from meshd.jobfiles.schema import Job
+from meshd.python_version import python_version
+from protocols.errors import InputError
+
+SHARDS = 32
+"""Default number of batches into which a job's items are divided."""
+
+OUTPUT_MB = 256
+"""Default limit on the pickled results of one batch, in mebibytes."""
+
+_FUNCTION_FILE = "meshd-function.pyz"
+"""The name of the zip application with the function and the caller's modules."""
+
+_MAIN = f"""import os, sys
+sys.path.insert(0, os.path.abspath({PROGRAM_FILE!r}))
+sys.path.insert(0, os.path.abspath(sys.path.pop(1)))
+from {PACKAGE}.batch import main
+main(__loader__.get_data("function.pickle"))
+"""
+"""The source of that application's entry point."""
+
+_REPLACED_KEYS = ("kind", "wasm", "model", "command", "input", "inputs", "range", "split", "stages")
+"""The keys of a job whose place `function` and `items` take."""
+
+
+def build_function_job(job: Job, folder: Path) -> BuiltJob:
+    """Build the specification and blobs of a job that has a function, without its requirements.
+
+    Raises:
+        InputError: "bad-job-file" if the job is invalid, or cannot be pickled.
+    """
+    keys = replace(job, function=None, items=None, requirements=()).to_document()
+    if not callable(job.function) or not isinstance(job.items, Iterable):
+        raise InputError("bad-job-file", "the job needs a callable 'function' and iterable 'items'")
+    for key in _REPLACED_KEYS:
+        if key in keys and keys[key] != "command":
+            raise InputError("bad-job-file", f"a job with 'function' cannot have {key!r}")
+    items = list(job.items)
+    # `Limits` has no unset values, so those that equal its defaults get the ones of a function.
+    usual = Job().limits
+    roomy = {"memory_mb": MEMORY_MB, "output_mb": OUTPUT_MB, "wall_s": WALL_S}
+    if job.limits == usual:
+        keys["limits"] = roomy
+    keys |= {"command": ["python", _FUNCTION_FILE], "env": ONE_CORE | keys.get("env", {})}
+    if isinstance(count := keys.get("shards", SHARDS), int):
+        keys["shards"] = min(count, max(1, len(items)))
+    name = str(getattr(job.function, "__name__", "function"))[:128]
+    built = build(check_job(JobDocument(keys, {}), folder, "the job", name))
+    pickles = [_pickle(job.function, "function")]
+    shards = built.spec["shards"]
+    for number, shard in enumerate(shards):
+        begin = len(items) * number // len(shards)
+        end = len(items) * (number + 1) // len(shards)
+        pickles.append(_pickle(items[begin:end], "items"))
+        shard["input"] = built.blobs.add(Content.of(pickle.dumps((begin, pickles[-1]))))
+    for path, data in ((PROGRAM_FILE, worker_program()), (_FUNCTION_FILE, _application(pickles))):
+        built.spec["files"].append({"path": path, "cid": built.blobs.add(Content.of(data))})
+    if built.blobs.parts:
+        built.spec["parts"] = built.blobs.parts
+    return built
+
+
+def values_in(outputs: Iterable[bytes]) -> list[Any]:
+    """Unpickle the outputs of a function's shards, and return its results in the items' order.
+
+    Raises:
+        InputError: "wrong-kind" if the outputs are not those of a function, or hold code for
+            another version of Python, which could crash this one.
+    """
+    values = []
+    for output in outputs:
+        head, _, body = output.partition(b"\n")
+        if not head.startswith(RESULTS_MAGIC):
+            raise InputError("wrong-kind", "the job ran no 'function'; read it with Mesh.result")
+        version = head.removeprefix(RESULTS_MAGIC)[:8].decode(errors="replace")
+        if version != python_version() and b"cloudpickle" in body:
+            message = f"the results hold functions or classes; read them with Python {version}"
+            raise InputError("wrong-kind", message)
+        values += pickle.loads(body)
+    return values
+
+
+def _pickle(value: object, key: str) -> bytes:
+    try:
+        data, needs = pickled(value)
+    except (pickle.PicklingError, TypeError, AttributeError, ValueError, RuntimeError) as error:
+        raise InputError("bad-job-file", f"the job's {key} cannot be pickled: {error}") from error
+    if needs:
+        raise InputError("bad-job-file", "a stored value ends with its executor; pass the value")
+    return data
+
+
+def _application(pickles: Sequence[bytes]) -> bytes:
+    """Return the zip application of the first pickle, with the own modules that any refers to."""
+    sources = {"__main__.py": _MAIN.encode(), "function.pickle": pickles[0]}
+    modules = OwnModules()
+    unsent = set(modules.names())
+    # A pickle holds the name of each module that it imports, and so does the code inside it.
+    patterns = {name: re.compile(name.encode() + rb"[.\x94]") for name in unsent}
+    wanted = {name for name in unsent if any(map(patterns[name].search, pickles))}
+    while wanted:
+        unsent -= wanted
+        found = {path: text for name in wanted for path, text in _sources_of(name, modules)}
+        sources |= found
+        wanted = unsent.intersection(name for text in found.values() for name in _imports(text))
+    archive = io.BytesIO()
+    with zipfile.ZipFile(archive, "w") as application:
+        for path, text in sorted(sources.items()):
+            application.writestr(zipfile.ZipInfo(path), text)
+    return archive.getvalue()
+
+
+def _sources_of(name: str, modules: OwnModules) -> Iterator[tuple[str, bytes]]:
+    """Yield the path and source of a module, or of each module of a package.
+
+    A folder without `__init__.py` may be anything, so only its imported modules are included.
+    """
+    found = modules.source(name)
+    if found is None:
+        return
+    origin, source, is_package = found
+    stem = name.replace(".", "/")
+    if not is_package:
+        yield f"{stem}.py", source
+        return
+    yield f"{stem}/__init__.py", source
+    prefix = f"{name}."
+    inner = {each.removeprefix(prefix) for each in list(sys.modules) if each.startswith(prefix)}
+    if origin:
+        inner.update(path.name.removesuffix(".py") for path in Path(origin).parent.iterdir())
+    for child in sorted(filter(str.isidentifier, inner - {"__init__", "__pycache__"})):
+        yield from _sources_of(prefix + child, modules)
+
+
+def _imports(source: bytes) -> Iterator[str]:
+    """Yield the top-level names in a module's absolute imports."""
+    with suppress(SyntaxError, ValueError):  # The worker reports this if it imports the module.
+        for node in ast.walk(ast.parse(source)):
+            if isinstance(node, ast.Import):
+                yield from (alias.name.partition(".")[0] for alias in node.names)
+            elif isinstance(node, ast.ImportFrom) and node.module and not node.level:
+                yield node.module.partition(".")[0]

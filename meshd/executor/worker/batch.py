@@ -1,0 +1,37 @@
+"""Runs one shard of a `Job(function=..., items=...)`: applies the function to a batch of items."""
+
+from __future__ import annotations
+
+import os
+import pickle
+import sys
+import traceback
+from pathlib import Path
+
+import cloudpickle
+
+from .state import SCRIPT
+
+RESULTS_MAGIC = b"meshd values, Python "
+"""The start of a shard's output. The version, a newline and the pickled list of results follow."""
+
+
+def main(function_pickle: bytes) -> None:
+    """Read the batch from the shard's input, and write its results to `out/result`."""
+    result = Path("out", "result").absolute()
+    os.dup2(2, 1)  # What the function prints belongs in the job's log.
+    with Path("in", "0").open("rb") as file:
+        first, items = pickle.load(file)
+    SCRIPT.install()
+    function = SCRIPT.loads(function_pickle)
+    values = []
+    for index, item in enumerate(SCRIPT.loads(items), first):
+        try:
+            values.append(function(item))
+        except BaseException as error:  # noqa: BLE001 (even sys.exit(0) must fail the shard)
+            sys.stdout.flush()
+            traceback.print_exception(type(error), error, error.__traceback__)
+            sys.exit(f"the function failed on item {index}")
+    with result.open("wb") as file:
+        file.write(RESULTS_MAGIC + b"%d.%d\n" % sys.version_info[:2])
+        cloudpickle.dump(values, file, pickle.HIGHEST_PROTOCOL)

@@ -1,0 +1,55 @@
+"""Builds the wheels that the tests of dependencies use, so that they need no package index."""
+
+from __future__ import annotations
+
+import zipfile
+from collections.abc import Mapping
+from importlib.metadata import distribution
+from pathlib import Path
+
+
+def make_wheel(
+    folder: Path,
+    name: str,
+    version: str = "1.0",
+    *,
+    files: Mapping[str, str | bytes] | None = None,
+    requires: str = "",
+    tag: str = "py3-none-any",
+) -> Path:
+    """Write a wheel. By default it has one module, which knows its version and tag."""
+    info = f"{name}-{version}.dist-info"
+    metadata = f"Metadata-Version: 2.1\nName: {name}\nVersion: {version}\n"
+    members = {
+        **(files or {f"{name}.py": f"VERSION = {version!r}\nTAG = {tag!r}\nmain = print\n"}),
+        f"{info}/METADATA": metadata + f"Requires-Dist: {requires}\n" * bool(requires),
+        f"{info}/WHEEL": f"Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: {tag}\n",
+        f"{info}/entry_points.txt": f"[console_scripts]\n{name}-tool = {name}:main\n",
+    }
+    members[f"{info}/RECORD"] = "".join(f"{path},,\n" for path in [*members, f"{info}/RECORD"])
+    path = folder / f"{name}-{version}-{tag}.whl"
+    with zipfile.ZipFile(path, "w") as wheel:
+        for member, content in members.items():
+            wheel.writestr(member, content)
+    return path
+
+
+def wheel_of_installed(folder: Path, name: str) -> Path:
+    """Write a wheel with the files of an installed package, including its compiled code."""
+    package = distribution(name)
+    tags = (package.read_text("WHEEL") or "").split("Tag: ")
+    paths = [path for path in package.files or () if path.parts[0] == name]
+    files = {str(path): path.read_binary() for path in paths if path.suffix != ".pyc"}
+    return make_wheel(folder, name, package.version, files=files, tag=tags[1].split()[0])
+
+
+def offline_settings(wheels: Path, cache: Path) -> dict[str, str]:
+    """Return the environment of a user whose pip takes packages only from one folder."""
+    return {
+        "PIP_CONFIG_FILE": "/dev/null",
+        "PIP_NO_INDEX": "1",
+        "PIP_FIND_LINKS": str(wheels),
+        "UV_NO_CONFIG": "1",
+        "UV_OFFLINE": "1",
+        "XDG_CACHE_HOME": str(cache),
+    }
