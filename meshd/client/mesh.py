@@ -164,10 +164,9 @@ class Mesh:
             MeshError: "job-failed" if the job fails or is cancelled, or any other error of `submit`
                 and `result`.
         """
-        outputs = self._run(_built(self._client, job, folder, split), id)
-        return _values(outputs) if isinstance(job, Job) and job.function is not None else outputs
-
-    def _run(self, built: BuiltJob, id: str | None) -> list[bytes]:
+        if isinstance(job, Job) and job.function is not None:
+            return self.values(self.submit(job, id, folder, split))
+        built = _built(self._client, job, folder, split)
         try:
             accepted, *ended = self._client.lines_of(
                 "/v1/jobs/run", **send_files(self._client, built, id)
@@ -258,8 +257,12 @@ class Mesh:
             InputError: "wrong-kind" if the job ran no function.
             MeshError: "job-failed" if the function raised, or another error of `wait` or `result`.
         """
-        self.wait(id)
-        return _values(self.result(id))
+        from meshd.client.function_job import values_in  # imports cloudpickle
+
+        ended = self.wait(id)
+        if ended["status"] == "failed" and ended["message"]:
+            raise MeshError("job-failed", f"{id} failed ({ended['code']}): {ended['message']}")
+        return values_in(self.result(id))
 
     def outputs(self, id: str, folder: Path | str, *, partial: bool = False) -> list[Path]:
         """Download the files that a job's programs wrote to `out/`, except `result` and `state`.
@@ -579,12 +582,6 @@ class Mesh:
             NotFound: "unknown-letter" if the letter has already been acknowledged.
         """
         self._client.post(f"/v1/mail/{letter.number}/taken")
-
-
-def _values(outputs: list[bytes]) -> list[Any]:
-    from meshd.client.function_job import values_in  # imports cloudpickle
-
-    return values_in(outputs)
 
 
 def _built_python(client: Client, job: Job, folder: Path, split: int) -> BuiltJob:

@@ -22,8 +22,8 @@ _PATCHES = range(50)
 class ScriptHeader(NamedTuple):
     """What a script declares that it needs."""
 
-    dependencies: Sequence[str] = ()
-    requires_python: str = ""
+    dependencies: Sequence[str]
+    requires_python: str
 
     def share_allowed(self, version: str) -> float:
         """Return the share of a minor version's patch releases that the script accepts."""

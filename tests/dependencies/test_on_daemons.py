@@ -125,8 +125,8 @@ def test_worker_fetches_only_the_wheels_for_its_platform(
 
 def test_function_job_returns_values_in_order_and_reports_the_failing_item(folder: Path) -> None:
     mesh = Mesh(folder / "desk")
-    job = Job(function=lambda n: print(n) or (n, n * n), items=iter(range(1000)), shards=3)
-    assert mesh.run(job) == [(n, n * n) for n in range(1000)]
+    job = Job(function=lambda n: (n, os.write(1, b"x" * n)), items=iter(range(100)), shards=3)
+    assert mesh.run(job) == [(n, n) for n in range(100)]
     assert mesh.run(Job(function=abs, items=[])) == []
     with pytest.raises(MeshError, match=r"(?s)ZeroDivisionError.*item 2"):
         mesh.run(Job(function=lambda n: 1 / n, items=[2, 1, 0], shards=1, retries=0))

@@ -29,7 +29,7 @@ import requests
 
 def test_header_of_the_specification_is_read() -> None:
     assert parse_header(EXAMPLE, "s.py") == ScriptHeader(["requests<3", "rich"], ">=3.11")
-    assert parse_header("print(1)\n", "s.py") == ScriptHeader()
+    assert parse_header("print(1)\n", "s.py") == ScriptHeader([], "")
 
 
 @pytest.mark.parametrize(

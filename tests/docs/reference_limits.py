@@ -144,6 +144,9 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit(
             "a node's cache of compiled WebAssembly", "meshd.workers:COMPILED_BYTES_MAX", "bytes"
         ),
+        Limit("wheels in a Python environment", "protocols:WHEELS_MAX", "", "bad-requirement"),
+        Limit("platforms for which a job has wheels", "protocols:PLATFORMS_MAX"),
+        Limit("a script for `meshd run`", "meshd.cli:SCRIPT_BYTES_MAX", "bytes", "bad-script"),
         Limit("seconds to compile one module", "meshd.workers:COMPILE_S_MAX", "", "bad-module"),
         Limit(
             "memory to compile one module",

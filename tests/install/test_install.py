@@ -68,6 +68,7 @@ def test_make_install_replaces_the_old_distribution_and_runs_a_job(
     assert "export PATH=" in run("make", "install", f"PREFIX={prefix}", cwd=sources)
     shutil.rmtree(sources)
     assert [path.name for path in (old, packages / "pytest") if path.exists()] == []
+    assert run(prefix / "lib/meshd/bin/python", "-m", "uv", "--version", cwd=tmp_path)
     check_commands(prefix / "bin", tmp_path)
     run("make", "uninstall", f"PREFIX={prefix}", cwd=ROOT)
     assert list(prefix.glob("*/*")) == []
@@ -88,6 +89,29 @@ def test_the_line_for_uv_runs_a_job(
     run(sys.executable, "-m", *words, cwd=sources)
     shutil.rmtree(sources)
     check_commands(tmp_path / "bin", tmp_path)
+
+
+@pytest.mark.extended
+@pytest.mark.long
+def test_client_installs_alone_as_the_manual_says(sources: Path, tmp_path: Path) -> None:
+    blocks = [[step.typed for step in block.steps] for block in BLOCKS]
+    (lines,) = [typed for typed in blocks if "pip install msgspec cloudpickle uv" in typed]
+    python = tmp_path / "own/bin/python"
+    run(sys.executable, "-m", "venv", tmp_path / "own", cwd=tmp_path)
+    for line in lines:
+        run(python, "-m", *shlex.split(line), cwd=sources)
+    shutil.rmtree(sources)
+    meshd = (sys.executable, "-m", "meshd.cli")
+    program = (
+        "from pathlib import Path; from meshd.client import Mesh\n"
+        "with Mesh(Path('home')).executor(requirements=['numpy']) as pool:\n"
+        "    print(pool.submit(lambda: int(__import__('numpy').arange(5).sum())).result())"
+    )
+    run(*meshd, "up", "--detach", "--allow-command", "--home", "home", cwd=tmp_path)
+    try:
+        assert run(python, "-c", program, cwd=tmp_path) == "10\n"
+    finally:
+        run(*meshd, "down", "--home", "home", cwd=tmp_path)
 
 
 def test_without_a_suitable_python_uv_is_asked_for_one(tmp_path: Path) -> None:
