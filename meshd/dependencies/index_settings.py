@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 from urllib.parse import unquote
 
+from meshd.adapters.user_files import read_user_settings
 from protocols.errors import InputError
 
 _UV_INDEX_KEYS = ("index", "default-index", "index-url", "extra-index-url", "no-index")
@@ -25,7 +26,7 @@ _TRUE = ("1", "true", "yes", "on", "y", "t")
 
 
 class IndexSettings(NamedTuple):
-    """What to add to a command of uv, and a description of the sources for a cache key."""
+    """The additions to a command of uv, and a description of the sources for a cache key."""
 
     arguments: list[str]
     environment: dict[str, str]
@@ -133,8 +134,8 @@ def _uv_tables(environ: Mapping[str, str], folder: Path) -> Iterator[dict[str, A
     if environ.get("UV_CONFIG_FILE"):
         files = [Path(environ["UV_CONFIG_FILE"])]
     for file in files:
-        with suppress(OSError, ValueError, AttributeError, TypeError):  # uv reports a faulty file.
-            table = tomllib.loads(file.read_text())
+        with suppress(InputError, ValueError, AttributeError, TypeError):  # uv reports faults.
+            table = tomllib.loads(read_user_settings(file))
             if file.name == "pyproject.toml":
                 table = table.get("tool", {}).get("uv", {})
             yield table | table.get("pip", {})

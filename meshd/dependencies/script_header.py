@@ -20,7 +20,7 @@ _PATCHES = range(50)
 
 
 class ScriptHeader(NamedTuple):
-    """What a script declares that it needs."""
+    """The packages and the Python that a script declares."""
 
     dependencies: Sequence[str]
     requires_python: str

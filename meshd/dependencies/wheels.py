@@ -7,12 +7,11 @@ path of the caller's machine, so the same package always gets the same CID.
 
 from __future__ import annotations
 
-import csv
 import hashlib
-import io
 import re
 import shutil
 import zipfile
+from importlib.metadata import Distribution
 from pathlib import Path
 
 from meshd.adapters.atomic_file import replacing_file
@@ -29,18 +28,17 @@ _RELOCATABLE = b"""#!/bin/sh\n'''exec' "$(dirname -- "$0")/python" "$0" "$@"\n' 
 
 def pack_wheel(dist_info: Path, cache: Path) -> Path:
     """Return the wheel of an installed distribution, packing it unless `cache` already has it."""
-    rows = csv.reader((dist_info / "RECORD").read_text("utf-8").splitlines())
     local = {f"{dist_info.name}/{name}" for name in _LOCAL_FILES}
-    files = sorted(row for row in rows if row and row[0] not in local)
+    files = sorted({str(file) for file in Distribution.at(dist_info).files or ()} - local)
     # The hashes in a RECORD are the package's own claim, and may be missing.
-    contents = [(name, _digest(dist_info.parent / name)) for name, *_ in files]
+    contents = [(name, _digest(dist_info.parent / name)) for name in files]
     key = hashlib.sha256(repr(contents).encode()).hexdigest()[:32]
     wheel = cache / f"{dist_info.stem}.{key}.zip"
     if wheel.exists():
         return wheel
-    record = io.StringIO()
+    record = []
     with replacing_file(wheel) as file, zipfile.ZipFile(file, "w") as archive:
-        for name, *details in files:
+        for name in files:
             source = dist_info.parent / name
             if name.startswith("bin/") and name.count("/") == 1:
                 member = _member(f"{dist_info.stem}.data/scripts/{source.name}", 0o755)
@@ -50,8 +48,8 @@ def pack_wheel(dist_info: Path, cache: Path) -> Path:
             member.file_size = source.stat().st_size  # This decides whether ZIP64 is needed.
             with source.open("rb") as content, archive.open(member, "w") as packed:
                 shutil.copyfileobj(content, packed)
-            csv.writer(record).writerow([name, *details])
-        archive.writestr(_member(f"{dist_info.name}/RECORD", 0o644), record.getvalue())
+            record.append('"{}",,\n'.format(name.replace('"', '""')))
+        archive.writestr(_member(f"{dist_info.name}/RECORD", 0o644), "".join(record))
     return wheel
 
 

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import msgspec
 
+from meshd.adapters.user_files import read_user_text
 from meshd.python_version import python_version
 from protocols.errors import InputError
 
@@ -98,10 +99,10 @@ def _behind_shims(folder: Path, environ: Mapping[str, str]) -> list[Path]:
 
     pyenv has a shim for each version that is not selected too, which takes 0.2 s to fail.
     """
-    with suppress(OSError, UnicodeError):
+    with suppress(OSError, InputError):
         if folder.name == "shims" and (folder.parent / "versions").is_dir():
             selected = environ.get("PYENV_VERSION", "").replace(":", " ")
-            names = (selected or (folder.parent / "version").read_text()).split()
+            names = (selected or read_user_text(folder.parent / "version")).split()
             versions = sorted((folder.parent / "versions").iterdir(), reverse=True)
             prefixes = tuple(f"{name}." for name in names)
             return [each / "bin" for each in versions if f"{each.name}.".startswith(prefixes)]

@@ -15,7 +15,9 @@ OWN_TEXTS = (
     "meshd/daemon/sky_rules.py",
     "meshd/dashboard/page.py",
     "meshd/demo/digits_job.py",
+    "meshd/dependencies/resolve.py",
     "meshd/examples/file_types.py",
+    "meshd/workers/environments.py",
     "sim/report/html.py",
     "sim/report/map_plot.py",
 )
