@@ -36,30 +36,34 @@ def pack_wheel(dist_info: Path, cache: Path) -> Path:
     wheel = cache / f"{dist_info.stem}.{key}.zip"
     if wheel.exists():
         return wheel
-    record = []
-    with replacing_file(wheel) as file, zipfile.ZipFile(file, "w") as archive:
+    # The lowest level is several times as quick as the default, and adds few bytes.
+    with (
+        replacing_file(wheel) as file,
+        zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED, compresslevel=1) as archive,
+    ):
+        record = []
         for name in files:
             source = dist_info.parent / name
             if name.startswith("bin/") and name.count("/") == 1:
-                member = _member(f"{dist_info.stem}.data/scripts/{source.name}", 0o755)
-                archive.writestr(member, _SHEBANG.sub(_RELOCATABLE, source.read_bytes()))
-                continue
-            member = _member(name, 0o755 if source.stat().st_mode & 0o100 else 0o644)
-            member.file_size = source.stat().st_size  # This decides whether ZIP64 is needed.
-            with source.open("rb") as content, archive.open(member, "w") as packed:
-                shutil.copyfileobj(content, packed)
-            record.append('"{}",,\n'.format(name.replace('"', '""')))
-        archive.writestr(_member(f"{dist_info.name}/RECORD", 0o644), "".join(record))
+                with archive.open(f"{dist_info.stem}.data/scripts/{source.name}", "w") as packed:
+                    packed.write(_SHEBANG.sub(_RELOCATABLE, source.read_bytes()))
+            else:
+                _add_file(archive, name, source)
+                record.append('"{}",,\n'.format(name.replace('"', '""')))
+        with archive.open(f"{dist_info.name}/RECORD", "w") as packed:
+            packed.write("".join(record).encode())
     return wheel
+
+
+def _add_file(archive: zipfile.ZipFile, name: str, source: Path) -> None:
+    """Add a file with its executable bit, but without its time."""
+    status = source.stat()
+    is_large = status.st_size > 1 << 30
+    with source.open("rb") as content, archive.open(name, "w", force_zip64=is_large) as packed:
+        shutil.copyfileobj(content, packed)
+    archive.getinfo(name).external_attr = (0o755 if status.st_mode & 0o100 else 0o644) << 16
 
 
 def _digest(path: Path) -> bytes:
     with path.open("rb") as file:
         return hashlib.file_digest(file, "sha256").digest()
-
-
-def _member(name: str, mode: int) -> zipfile.ZipInfo:
-    member = zipfile.ZipInfo(name)
-    member.compress_type = zipfile.ZIP_DEFLATED
-    member.external_attr = mode << 16
-    return member

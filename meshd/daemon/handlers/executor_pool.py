@@ -353,6 +353,8 @@ class ExecutorPool:
         if now >= self._warn_at and not free:
             self._warn_at = math.inf
             busy = "every slot of the nodes that qualify is in use"
+            if self._spec.environments:
+                busy = "the nodes are still building its Python environment, or have no free slot"
             message = busy if qualifies else self._reasons(nodes)
             self._report(ExecutorReport("waiting", self.name, message=message))
 
