@@ -113,7 +113,7 @@ def _pip_settings(environ: Mapping[str, str]) -> dict[str, str]:
     parser = configparser.RawConfigParser(strict=False)
     try:
         if named != "/dev/null":
-            parser.read([*(Path(folder, "pip.conf") for folder in folders), named])
+            parser.read([*(f"{folder}/pip.conf" for folder in folders), named])
     except (configparser.Error, UnicodeError) as error:
         source = getattr(error, "source", "pip.conf")  # The faulty line may hold a password.
         raise InputError("bad-requirement", f"pip's settings in {source} are invalid") from None
