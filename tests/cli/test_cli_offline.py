@@ -169,7 +169,7 @@ def test_every_command_shows_an_example() -> None:
     groups = [each.typer_instance for each in app.registered_groups]
     for command in (c for group in (app, *groups) for c in group.registered_commands):
         assert command.callback is not None
-        assert "Example: meshd " in (command.callback.__doc__ or ""), command.name
+        assert "Example: meshd " in (command.help or command.callback.__doc__ or ""), command.name
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ import trio
 from meshd.api.job_schema import StartServiceRequest, SubmitJobRequest
 from meshd.api.routes import Operation, control_app
 from meshd.api.schema import BootstrapRequest, SendLetterRequest
-from meshd.api.serving_schema import ExposeRequest, ServeRequest
+from meshd.api.serving_schema import ExposeRequest, SaveForwardsRequest, ServeRequest
 from meshd.config import Config
 from meshd.contacts import build_plan, policy_for
 from meshd.core import StandingLinkRequested
@@ -70,6 +70,7 @@ async def answers(clock: SimClock, folder: Path) -> dict[str, httpx.Response]:
         part = london.api.blobs.all()[0].cid
         await london.api.models.serve(ServeRequest("m", "onnx", [(part, None)], 64, on=["Sydney"]))
         london.api.tunnels.expose(ExposeRequest(["80"]))
+        await london.api.tunnels.save(SaveForwardsRequest(["0:Sydney:80"]))
         fleet.kill("Sydney")
         await london.api.letters.send(SendLetterRequest("Sydney", lifetime_s=60.0), b"hello")
         return await get_all(london)

@@ -15,6 +15,7 @@ from meshd.api.job_schema import ExplainRequest
 from meshd.cli.job import _reassignments
 from meshd.config import Config
 from meshd.core import Event, RunShard, ShardCheckpointed, ShardLogged
+from meshd.workers.child.run_folder import RunFolder
 from meshd.workers.pool import CheckpointWatcher
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, ShardSpec
@@ -75,18 +76,20 @@ async def test_only_new_state_is_copied_and_never_through_a_symlink(tmp_path: Pa
     checkpoints = CheckpointWatcher(
         shard, BlobStore(tmp_path / "blobs", 1 << 20), events.append, begun=0.0
     )
-    state = tmp_path / "state"
-    await checkpoints.poll(state, 1.0)  # no state file exists yet
+    folder = RunFolder(tmp_path / "run")
+    state = folder.state
+    state.parent.mkdir(parents=True)
+    await checkpoints.poll(folder, 1.0)  # no state file exists yet
     state.write_bytes(b"one")
-    await checkpoints.poll(state, 1.5)  # the checkpoint interval has not elapsed
+    await checkpoints.poll(folder, 1.5)  # the checkpoint interval has not elapsed
     assert events == []
     for now in (2.0, 3.0):
-        await checkpoints.poll(state, now)
+        await checkpoints.poll(folder, now)
     assert events == [ShardCheckpointed("j/0/1", cid_of(b"one"))]
     state.unlink()
     state.symlink_to("/etc/passwd")
-    await checkpoints.poll(state, 4.0)
+    await checkpoints.poll(folder, 4.0)
     state.unlink()
     state.write_bytes(b"x" * 101)
-    await checkpoints.poll(state, 5.0)
+    await checkpoints.poll(folder, 5.0)
     assert len(events) == 3 and all(isinstance(event, ShardLogged) for event in events[1:])
