@@ -172,8 +172,28 @@ class ShardSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """The shard's expected run time as a multiple of its stage's `estimate_s`."""
 
 
+OUTLINE_CHARS_MAX = 24_000
+"""Maximum length of a region's encoded outline, which is enough for about 4,000 vertices."""
+
+Outline: TypeAlias = Annotated[str, Meta(max_length=OUTLINE_CHARS_MAX)]
+"""The rings of a region's polygons, as encoded polylines that are separated by spaces."""
+
+
+class AreaSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The shape of a region that is not a circle.
+
+    A job carries the outline itself, so that all nodes agree on it whatever their release.
+    """
+
+    name: Name
+    """The name that the user gave, such as "europe". It is only a label."""
+    outline: Outline = ""
+    sunlit: bool = False
+    """Whether the region is all of space outside the Earth's shadow, instead of an outline."""
+
+
 class RegionSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A circular region that a satellite must be above in order to run a shard.
+    """A circle or an area that a satellite must be above in order to run a shard.
 
     The centre is a point on the ground or, if `sky` is true, a fixed direction in space. A point on
     the ground may move along a great circle, for example to follow a ship.
@@ -183,8 +203,8 @@ class RegionSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Latitude of the centre, or its declination if `sky` is true."""
     longitude_deg: Annotated[float, Meta(ge=-180, le=360)]
     """Longitude of the centre, or its right ascension if `sky` is true."""
-    radius_km: Annotated[float, Meta(gt=0, le=20_040)] = 1_000.0
-    """Radius of the region, measured along the ground."""
+    radius_km: Annotated[float, Meta(ge=0, le=20_040)] = 1_000.0
+    """Distance from the centre, or from the outline of `area`, measured along the ground."""
     sky: bool = False
     """Whether the centre is given in celestial coordinates and does not rotate with the Earth."""
     speed_km_h: Annotated[float, Meta(ge=0, le=2_000)] = 0.0
@@ -193,6 +213,8 @@ class RegionSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Direction in which the centre moves at time `at`, in degrees clockwise from north."""
     at: Nanoseconds = 0
     """Mission time at which a moving centre is at these coordinates; 0 for the job's acceptance."""
+    area: AreaSpec | UnsetType = UNSET
+    """The region's shape, if it is not a circle. The centre then only marks it on a map."""
 
 
 class PlacementSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

@@ -11,6 +11,7 @@ import msgspec
 from msgspec import Meta
 
 from meshd.api.schema import NonEmpty, Request
+from protocols.jobspec import Outline
 
 WINDOW_MAX = 64
 """Maximum number of inference frames that one client may have in flight."""
@@ -51,9 +52,11 @@ class ServeRequest(Request, frozen=True):
     over: Annotated[list[NonEmpty], Meta(max_length=PLACES_MAX)] = msgspec.field(
         default_factory=list
     )
-    """The places on the ground that the model is served over, as cities or coordinates. Cannot be
+    """The places that the model is served over: cities, coordinates or named regions. Cannot be
     combined with `on`.
     """
+    outlines: dict[str, Outline] = msgspec.field(default_factory=dict)
+    """The polygons of those names in `over` that the user defines, encoded as in a job."""
     radius_km: float | None = None
     """Radius around each place within which a serving satellite must be. If null, any satellite in
     view of the place qualifies.

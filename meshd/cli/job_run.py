@@ -129,7 +129,8 @@ Region = Annotated[
     typer.Option(
         "--region",
         metavar="PLACE",
-        help="Run only on nodes that are over this city, or over coordinates such as 51.5,-0.1.",
+        help="Run only on nodes that are over this region: a name from meshd region catalog, a "
+        "GeoJSON file, or coordinates such as 51.5,-0.1.",
     ),
 ]
 Radius = Annotated[

@@ -10,8 +10,10 @@ from pathlib import Path
 from typing import Annotated, Any
 from urllib.parse import quote
 
+import msgspec
 import typer
 
+from meshd.adapters.region_files import read_outline
 from meshd.adapters.terminal import print_bytes, print_json, print_line, print_status, working
 from meshd.cli.completion import complete_service
 from meshd.cli.output import (
@@ -28,14 +30,20 @@ from meshd.client.connection import Client
 from meshd.client.upload import upload
 from protocols.errors import InputError
 
-PLACE_HELP = "Centre of the region: a city, or LAT,LON such as 50.1,-20.3 or 33.9S,18.4E."
+PLACE_HELP = (
+    "A continent, an ocean, a country, sunlit, a GeoJSON file, a city, or LAT,LON such as "
+    "50.1,-20.3 or 33.9S,18.4E."
+)
 """Help text shared by the PLACE argument and the `--place` option."""
 
 LATTICE_ROWS_SHOWN = 10
 """Number of current passes, and of upcoming ones, in the table for a lattice. --json has all."""
 
 Radius = Annotated[
-    float, typer.Option("--radius-km", help="Radius of the region around the place, in km.")
+    float,
+    typer.Option(
+        "--radius-km", help="Distance from the point or the outline that counts as inside, in km."
+    ),
 ]
 Speed = Annotated[
     float, typer.Option("--speed-km-h", help="Speed of a moving place, such as a ship, in km/h.")
@@ -228,12 +236,14 @@ def _turn(
     """
     from meshd.jobfiles import build, read
     from meshd.jobfiles.parser import JobDocument
-    from meshd.sky.places import point_of
+    from meshd.sky.regions import find_region
 
-    point = point_of(place)
-    region = {"latitude_deg": point.latitude_deg, "longitude_deg": point.longitude_deg, **motion}
-    document = JobDocument({**work, "placement": {"region": region}}, {})
+    label, outline = read_outline(place, motion["radius_km"])
+    region = find_region(label, motion["radius_km"], outline)
+    document = JobDocument({**work, "placement": {"region": {"place": place, **motion}}}, {})
     job = build.build(read.check_job(document, Path(), name, name))
+    if region.area and region.area.sunlit:  # Only a region makes a service hand over in time.
+        job.spec["placement"] |= {"region": msgspec.to_builtins(region), "sunlit": False}
     upload(client, job.blobs)
     return job.spec
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
+from meshd.adapters.region_files import read_outline
 from meshd.adapters.terminal import (
     ProgressLine,
     print_json,
@@ -50,7 +51,8 @@ Over = Annotated[
     list[str] | None,
     typer.Option(
         "--over",
-        help="City or LAT,LON point over which to keep the model loaded. Can be repeated. "
+        help="City, LAT,LON point, named region or GeoJSON file over which to keep the model "
+        "loaded. Can be repeated. "
         "Default: everywhere, which means over each client.",
     ),
 ]
@@ -74,7 +76,7 @@ Radius = Annotated[
     typer.Option(
         "--radius-km",
         help="Use only satellites within this distance of the place, in km. Default: any "
-        "satellite in view.",
+        "satellite in view of a city or point, and 1000 around an outline.",
     ),
 ]
 Replicas = Annotated[
@@ -139,6 +141,15 @@ Wait = Annotated[
 ]
 
 
+def _places_with_outlines(places: list[str], radius_km: float | None) -> dict[str, Any]:
+    """Return the keys of a request that name its places, after reading their GeoJSON files."""
+    read = [read_outline(place, 1_000.0 if radius_km is None else radius_km) for place in places]
+    outlines = {name: outline for name, outline in read if outline}
+    if any(outline != outlines.get(name, "") for name, outline in read):
+        raise InputError("usage", "two GeoJSON files of --over have the same name; rename one")
+    return {"over": [name for name, _ in read], **({"outlines": outlines} if outlines else {})}
+
+
 def serve(
     model: Model,
     over: Over = None,
@@ -174,7 +185,8 @@ def serve(
     if speed_km_h and not places:
         raise InputError("usage", "--speed-km-h needs a starting point: add --over PLACE")
     own_name = Path(os.path.normpath(source.absolute())).name.removesuffix(".onnx")
-    request = {"name": name or own_name, "over": places, "on": split_names(on), "quota_hz": quota}
+    request = {"name": name or own_name, "on": split_names(on), "quota_hz": quota}
+    request |= _places_with_outlines(places, radius_km)
     request |= {"radius_km": radius_km, "speed_km_h": speed_km_h, "heading_deg": heading_deg}
     request |= {"replicas": replicas, "replicas_max": replicas_max}
     client.post("/v1/served/check", **request, kind="onnx", parts=[], memory_mb=1)

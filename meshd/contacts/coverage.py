@@ -20,8 +20,11 @@ from meshd.contacts.intervals import Intervals
 from meshd.contacts.link_policy import LinkPolicy
 from meshd.contacts.plan import ContactPlan
 from meshd.contacts.trajectory import FloatArray, IntArray, Trajectory
-from meshd.sky.stations import EARTH_MEAN_RADIUS_KM, GroundStation, ecef_km
+from meshd.sky.outline import buffered_outline
+from meshd.sky.stations import EARTH_MEAN_RADIUS_KM, GroundStation, ecef_km, ground_points_deg
+from meshd.sky.sun import sun_direction, sunlight_margin_km
 from meshd.sky.timescale import gmst_rad
+from protocols.errors import InputError
 from protocols.jobspec import RegionSpec
 from protocols.types import HOUR, MILLISECOND, Instant
 
@@ -34,6 +37,9 @@ PLANE_DEG = 1.0
 The Earth's oblateness (J2) moves osculating ascending nodes by a few hundredths of a degree, and
 the planes of constellations in regulatory filings are more than this angle apart.
 """
+
+OUTLINE_MARGIN_KM = 500.0
+"""Distance from an outline's boundary up to which the margin is exact: two steps of a satellite."""
 
 Span: TypeAlias = tuple[Instant, Instant]
 
@@ -92,7 +98,7 @@ def coverage_of(plan: ContactPlan, region: RegionSpec) -> CoverageTimes:
     """Return when each site of a plan is over a region, and cache the result in the plan.
 
     A site is over the region while the point directly below it is within the region's radius of the
-    region's centre, measured along the ground. `plan` must have a trajectory.
+    region's centre or outline, measured along the ground. `plan` must have a trajectory.
     """
     by_region: dict[RegionSpec, CoverageTimes] = plan.cache.setdefault("coverage", {})
     if region not in by_region:
@@ -162,12 +168,32 @@ def region_centre(region: RegionSpec, instants: IntArray) -> FloatArray:
 def region_margin(region: RegionSpec, positions: FloatArray, instants: IntArray) -> FloatArray:
     """Return how far inside a region each inertial position, of shape (..., 3), lies.
 
-    The result is the cosine of the angle to the region's centre minus the cosine of the region's
-    angular radius. It is positive inside the region, 0 on its boundary and negative outside.
+    The result is positive inside the region, 0 on its boundary and negative outside. For a circle
+    it is the cosine of the angle to the centre minus the cosine of the angular radius. For an area
+    it is a distance in km.
     """
+    if region.area and region.area.sunlit:
+        return sunlight_margin_km(positions, sun_direction(instants))
+    if region.area:
+        return _outline_margin(region.area.outline, region.radius_km, positions, instants)
     least = math.cos(min(math.pi, region.radius_km / EARTH_MEAN_RADIUS_KM))
     away = np.linalg.norm(positions, axis=-1)
     return np.asarray(np.sum(positions * region_centre(region, instants), axis=-1) / away - least)
+
+
+def _outline_margin(
+    outline: str, radius_km: float, positions: FloatArray, instants: IntArray
+) -> FloatArray:
+    """Return the margin of an outline in km, or NaN for a satellite whose position is unknown."""
+    longitude, latitude = ground_points_deg(positions, instants)
+    margins = np.full(latitude.shape, np.nan)
+    try:
+        area = buffered_outline(outline, radius_km)
+    except InputError:  # Only a faulty peer sends such a job, and no node qualifies for it.
+        return margins
+    known = np.isfinite(latitude)
+    margins[known] = area.margin_km(longitude[known], latitude[known], OUTLINE_MARGIN_KM)
+    return margins
 
 
 def region_radius_km(region: RegionSpec) -> float:
@@ -251,16 +277,16 @@ def intervals_above_zero(trajectory: Trajectory, margin: Margin) -> Intervals:
 def _peaks(values: FloatArray) -> tuple[IntArray, IntArray]:
     """Return the (sample, site) indices of negative local maxima that may hide a zero crossing.
 
-    The true peak between samples may reach 0 although all samples are negative. A parabola through
-    three samples exceeds the middle one by at most an eighth of the larger difference to a
-    neighbour. The test allows twice that.
+    The true peak between samples may reach 0 although all samples are negative. A sharp peak, as at
+    a corner of an outline, exceeds the middle of three samples by at most half of the larger
+    difference to a neighbour. A smooth one exceeds it by an eighth.
     """
     here = values[1:-1]
     before = values[:-2]
     after = values[2:]
     with np.errstate(invalid="ignore"):
         top = (here < 0) & (here >= before) & (here > after)
-        top &= here + np.maximum(here - before, here - after) / 4 >= 0
+        top &= here + np.maximum(here - before, here - after) / 2 >= 0
     k, site = np.nonzero(top)
     return k + 1, site
 

@@ -13,6 +13,7 @@ from meshd.jobfiles.content import BlobSet, Content
 from meshd.jobfiles.named_files import ARCHIVE_FILE, archive_of, collect_files, needs_archive
 from meshd.jobfiles.onnx_weights import WEIGHTS_FILE, PackedModel, pack_model_file
 from meshd.jobfiles.read import ParsedJob, shard_counts
+from meshd.jobfiles.region import placement_spec
 from meshd.jobfiles.schema import Job, Stage, WorkSpec
 from meshd.jobfiles.split_input import shard_command, split_for_model, split_inputs
 from meshd.jobfiles.validate import spec_faults
@@ -109,11 +110,11 @@ def _stages(job: Job, folder: Path, blobs: BlobSet) -> dict[str, Any]:
                     "weight": weights[shard],
                 }
             )
-    return _specification(job, works, shards)
+    return _specification(job, folder, works, shards)
 
 
 def _specification(
-    job: Job, works: list[dict[str, Any]], shards: list[dict[str, Any]]
+    job: Job, folder: Path, works: list[dict[str, Any]], shards: list[dict[str, Any]]
 ) -> dict[str, Any]:
     """Assemble the `JobSpec` dict, with the first stage at top level and the rest in "stages"."""
     first, *others = works
@@ -126,7 +127,7 @@ def _specification(
         "sink": job.sink,
         "deadline_s": job.deadline_s,
         "priority": job.priority,
-        "placement": _placement(job),
+        "placement": placement_spec(job.placement, folder),
         "verify": job.verify,
         "tolerance": job.tolerance,
         "guardians": job.guardians,
@@ -160,7 +161,7 @@ def _pipeline(job: Job, folder: Path, blobs: BlobSet, count: int) -> dict[str, A
                     "takes": [taken * width + shard for taken in part.takes],
                 }
             )
-    return _specification(job, works, shards)
+    return _specification(job, folder, works, shards)
 
 
 def _shapes(job: Job, folder: Path, shards: int) -> dict[str, tuple[int, ...]]:
@@ -227,17 +228,3 @@ def _takes(work: WorkSpec, shard: int, first: dict[str, int], counts: dict[str, 
     if work.takes == "each":
         return [first[before] + shard for before in work.after]
     return [first[name] + index for name in work.after for index in range(counts[name])]
-
-
-def _placement(job: Job) -> dict[str, Any]:
-    placement: dict[str, Any] = msgspec.to_builtins(job.placement)
-    region = job.placement.region
-    if region is not None and region.place:
-        from meshd.sky.places import point_of  # imports numpy, so load it only when needed
-
-        city = point_of(region.place)
-        coordinates = {"latitude_deg": city.latitude_deg, "longitude_deg": city.longitude_deg}
-        placement["region"] |= coordinates
-    if region is not None:
-        del placement["region"]["place"]
-    return placement

@@ -26,11 +26,12 @@ from meshd.jobfiles.named_files import (
 )
 from meshd.jobfiles.parser import DOCUMENT_BYTES_MAX, JobDocument, Place, parse_job_document
 from meshd.jobfiles.programs import placeholder_warnings, program_faults, program_warnings
+from meshd.jobfiles.region import region_faults
 from meshd.jobfiles.schema import Job, Stage, WorkSpec
 from meshd.jobfiles.validate import content_faults
 from meshd.names import did_you_mean
 from protocols.bounds import FILE_BYTES_MAX, FILES_MAX, INPUTS_MAX, SHARDS_MAX, STAGES_MAX
-from protocols.errors import InputError, MeshError
+from protocols.errors import InputError
 
 FAULTS_MAX = 50
 """Maximum number of errors listed for one job file."""
@@ -175,6 +176,8 @@ def _value_faults(value: Any, kind: Any, place: Place) -> Iterator[DocumentFault
             for key, item in value.items():
                 yield from shape_faults(item, record, (*place, key))
             return
+    elif record is not None and isinstance(value, str) and str in get_args(kind):
+        return
     elif record is not None and value is not None:
         yield from shape_faults(value, record, place)
         return
@@ -265,7 +268,8 @@ def _job_faults(
             # A stage in a dependency cycle has no shard count.
             faults += content_faults(work, folder, counts.get(name, 1))
         yield from (DocumentFault((*place, key), message) for key, message in faults)
-    yield from _region_faults(job)
+    for keys, message in region_faults(job.placement, folder):
+        yield DocumentFault(("placement", "region", *keys), message)
 
 
 def _python_faults(data: dict[str, Any]) -> Iterator[DocumentFault]:
@@ -337,30 +341,6 @@ def _count_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
                 f"{estimates} estimates for {shards} shards: give one for all, or one for each"
             )
             yield "estimate_s", message
-
-
-def _region_faults(job: Job) -> Iterator[DocumentFault]:
-    region = job.placement.region
-    if region is None:
-        return
-    place = ("placement", "region")
-    coordinates = (region.latitude_deg, region.longitude_deg)
-    if coordinates.count(None) != (2 if region.place else 0):
-        message = "a region is centred around either 'place' or both latitude_deg and longitude_deg"
-        yield DocumentFault(place, message)
-    if region.place and region.sky:
-        message = "'place' is on the ground; with sky = true, give latitude_deg and longitude_deg"
-        yield DocumentFault((*place, "sky"), message)
-    if region.speed_km_h and region.sky:
-        message = "a region with sky = true does not move: remove speed_km_h"
-        yield DocumentFault((*place, "speed_km_h"), message)
-    if region.place:
-        from meshd.sky.places import point_of  # imports numpy, so load it only when needed
-
-        try:
-            point_of(region.place)
-        except MeshError as error:
-            yield DocumentFault((*place, "place"), error.message)
 
 
 # --- stages ---------------------------------------------------------------------------------------

@@ -156,17 +156,18 @@ class Stage(WorkSpec, frozen=True, kw_only=True):
 
 
 class Region(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only=True):
-    """A circular area that a node must be over while it runs a shard.
+    """An area that a node must be over, or within `radius_km` of, while it runs a shard.
 
-    The centre is a named `place`, a latitude and longitude on the ground or, with `sky`, a fixed
-    point on the celestial sphere. If `speed_km_h` is set, the centre moves along `heading_deg`,
-    starting when the job is submitted.
+    `place` is a continent, an ocean, a country, "sunlit", the path of a GeoJSON file or a city.
+    Without it, the region is a circle around a latitude and longitude on the ground or, with `sky`,
+    around a fixed point on the celestial sphere. If `speed_km_h` is set, a circle moves along
+    `heading_deg`, starting when the job is submitted.
     """
 
     place: str = ""
     latitude_deg: Annotated[float, Meta(ge=-90, le=90)] | None = None
     longitude_deg: Annotated[float, Meta(ge=-180, le=360)] | None = None
-    radius_km: Annotated[float, Meta(gt=0, le=20_040)] = 1_000.0
+    radius_km: Annotated[float, Meta(ge=0, le=20_040)] = 1_000.0
     sky: bool = False
     speed_km_h: Annotated[float, Meta(ge=0, le=2_000)] = 0.0
     heading_deg: Annotated[float, Meta(ge=0, le=360)] = 0.0
@@ -179,7 +180,8 @@ class Placement(msgspec.Struct, frozen=True, forbid_unknown_fields=True, kw_only
     operator: Annotated[str, Meta(max_length=128)] = ""
     nodes: Annotated[tuple[Annotated[str, Meta(max_length=128)], ...], Meta(max_length=256)] = ()
     """Names or ids of the only nodes that may run the job. If empty, any node may."""
-    region: Region | None = None
+    region: Region | str | None = None
+    """The region that a node must be over. A string is short for `Region(place=...)`."""
     spread: Literal["", "planes", "operators"] = ""
     sunlit: bool = False
 

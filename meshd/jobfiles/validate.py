@@ -19,7 +19,7 @@ from meshd.jobfiles.split_input import count_text_lines, rows_of, settings_in, s
 from meshd.jobs.verification import rule_of
 from protocols.bounds import FILE_BYTES_MAX, SHARDS_MAX
 from protocols.errors import MeshError
-from protocols.jobspec import JobSpec, ShardSpec, StageSpec
+from protocols.jobspec import JobSpec, RegionSpec, ShardSpec, StageSpec
 
 # --- a specification ------------------------------------------------------------------------------
 
@@ -29,7 +29,7 @@ FAULTS_MAX = 20
 
 def spec_faults(spec: JobSpec) -> list[str]:
     """Return a message for each reason why the job cannot run, or an empty list if it is valid."""
-    faults = [*_stage_faults(spec), *_verify_faults(spec)]
+    faults = [*_stage_faults(spec), *_verify_faults(spec), *_region_faults(spec.placement.region)]
     if spec.environments and not spec.python:
         faults.append("it has 'environments', which need the version in 'python'")
     for index, shard in enumerate(spec.shards):
@@ -37,6 +37,23 @@ def spec_faults(spec: JobSpec) -> list[str]:
             return [*faults[:FAULTS_MAX], "and more"]
         faults += [f"shard {index} {fault}" for fault in _shard_faults(spec, index, shard)]
     return faults
+
+
+def _region_faults(region: RegionSpec | None) -> Iterator[str]:
+    if region is None:
+        return
+    if not region.area:
+        if not region.radius_km:
+            yield "a region around a point needs a radius above 0 km"
+    elif region.sky or region.speed_km_h or (region.area.sunlit and region.area.outline):
+        yield "a region's area is either an outline or sunlit, and it cannot move or be in the sky"
+    elif not region.area.sunlit:
+        from meshd.sky.outline import decode_outline  # imports NumPy
+
+        try:
+            decode_outline(region.area.outline)
+        except MeshError as error:
+            yield error.message
 
 
 def _stage_faults(spec: JobSpec) -> Iterator[str]:

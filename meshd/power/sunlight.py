@@ -20,7 +20,7 @@ from meshd.contacts.plan import ContactPlan
 from meshd.contacts.trajectory import FloatArray, IntArray, Trajectory
 from meshd.power.spacecraft import Shadow
 from meshd.sky.propagate import EARTH_RADIUS_KM
-from meshd.sky.sun import sun_direction
+from meshd.sky.sun import sun_direction, sunlight_margin_km
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration, Instant
 
 AHEAD_NS = 130 * MINUTE
@@ -274,12 +274,10 @@ def shadow_margins(shadow: Shadow, positions_km: FloatArray, sun: FloatArray) ->
     Returns:
         An array of shape (boundaries, ...), negative inside the shadow.
     """
+    if shadow == "cylinder":
+        return np.asarray(sunlight_margin_km(positions_km, sun)[None])
     along = np.sum(positions_km * sun, axis=-1)
     height = np.sqrt(np.sum(positions_km**2, axis=-1))
-    if shadow == "cylinder":
-        across = np.sqrt(np.maximum(height**2 - along**2, 0.0))
-        behind = np.where(along < 0, across, height + along) - EARTH_RADIUS_KM
-        return np.asarray(behind[None])
     earth = np.arcsin(np.minimum(EARTH_RADIUS_KM / height, 1.0))
     apart = np.arccos(np.clip(-along / height, -1.0, 1.0))
     return np.stack([apart - earth - SUN_HALF_ANGLE, apart - earth + SUN_HALF_ANGLE])

@@ -26,46 +26,46 @@ from meshd.contacts.plan import SPAN_MAX_NS
 from meshd.contacts.trajectory import Trajectory, make_trajectory
 from meshd.lattice import Lattice
 from meshd.lattice.coverage import NearestSeconds, region_passes
-from meshd.sky.places import point_of
+from meshd.sky.regions import RADIUS_KM, find_region
 from meshd.sky.sky import Sky
 from meshd.sky.timescale import DAY, format_time, parse_duration
 from protocols.errors import InputError
-from protocols.jobspec import RegionSpec
+from protocols.jobspec import Outline, RegionSpec
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, light_time
 
 Json: TypeAlias = dict[str, Any]
 
-RADIUS_KM = 1_000.0
-"""Default radius of a region."""
-
 
 class RegionQuery(msgspec.Struct, frozen=True):
-    """A circular region around a city or a point, which may move at a constant speed."""
+    """A named region, or a circle around a city or a point, which may move at a constant speed."""
 
     place: Annotated[str, msgspec.Meta(min_length=1)]
-    """Centre of the region: the name of a city, or a latitude and longitude."""
+    """A continent, an ocean, a country, `sunlit`, a city, or a latitude and longitude."""
     radius_km: float = RADIUS_KM
-    """Radius of the region, up to 20,040 km."""
+    """Distance from the point or the outline that counts as inside, up to 20,040 km."""
     speed_km_h: float = 0.0
     """Speed at which the centre moves, such as that of a ship. 0 for a fixed region."""
     heading_deg: float = 0.0
     """Direction in which the centre moves, in degrees clockwise from north."""
     span: str = msgspec.field(default="1h", name="for")
     """Period to predict, such as `1h`."""
+    outline: Outline = ""
+    """Polygons that define the region, encoded as in a job. `place` is then only a label."""
 
     def region(self, at: Instant) -> RegionSpec:
         """Validate the query and return its region. A moving region is at `place` at time `at`.
 
         Raises:
             InputError: "bad-region" if the radius, speed or heading is out of range. Errors of
-                `point_of` for an unknown or invalid place are passed on.
+                `find_region` for an unknown or invalid place are passed on.
         """
-        point = point_of(self.place)
-        good = 0 < self.radius_km <= 20_040 and 0 <= self.speed_km_h <= 2_000
+        good = 0 <= self.radius_km <= 20_040 and 0 <= self.speed_km_h <= 2_000
         if not good or not 0 <= self.heading_deg <= 360:
             message = "a region needs a radius of up to 20,040 km, a speed of up to 2,000 km/h, "
             raise InputError("bad-region", message + "and a heading of 0 to 360 degrees")
-        still = RegionSpec(point.latitude_deg, point.longitude_deg, self.radius_km)
+        still = find_region(self.place, self.radius_km, self.outline)
+        if still.area and (self.speed_km_h or self.heading_deg):
+            raise InputError("bad-region", f"{self.place} does not move: omit speed and heading")
         if not self.speed_km_h:
             return still
         return replace(still, speed_km_h=self.speed_km_h, heading_deg=self.heading_deg, at=at)

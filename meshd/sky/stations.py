@@ -114,6 +114,17 @@ def to_fixed(inertial: FloatArray, instants: IntArray) -> FloatArray:
     return np.stack([c * x + s * y, c * y - s * x, inertial[..., 2]], axis=-1)
 
 
+def ground_points_deg(inertial: FloatArray, instants: IntArray) -> tuple[FloatArray, FloatArray]:
+    """Return the longitude and geodetic latitude of the point below each inertial position.
+
+    The point is where the line to the Earth's centre meets the ellipsoid. `inertial` has the shape
+    (..., 3), and `instants` must broadcast to (...).
+    """
+    x, y, z = np.moveaxis(inertial, -1, 0)
+    longitude = np.degrees(np.arctan2(y, x) - gmst_rad(instants))
+    return (longitude + 180) % 360 - 180, np.degrees(np.arctan2(z, (1 - _E2) * np.hypot(x, y)))
+
+
 def station_states(fixed: FloatArray, instants: IntArray) -> tuple[FloatArray, FloatArray]:
     """Return the inertial positions (km) and velocities (km/s) of n Earth-fixed points.
 

@@ -1,9 +1,10 @@
-"""Computes the direction of the Sun in the inertial frame (TEME) used for satellite positions."""
+"""Computes the direction of the Sun and the Earth's shadow, in the inertial frame (TEME)."""
 
 from __future__ import annotations
 
 import numpy as np
 
+from meshd.sky.propagate import EARTH_RADIUS_KM
 from meshd.sky.timescale import J2000_JD, FloatArray, IntArray, julian_dates
 
 
@@ -34,3 +35,14 @@ def sun_direction(instants: IntArray) -> FloatArray:
         ],
         axis=-1,
     )
+
+
+def sunlight_margin_km(positions_km: FloatArray, sun: FloatArray) -> FloatArray:
+    """Return the distance of positions from the Earth's cylindrical shadow, negative inside it.
+
+    Both arguments have the shape (..., 3), and `sun` holds unit vectors towards the Sun.
+    """
+    along = np.sum(positions_km * sun, axis=-1)
+    height = np.sqrt(np.sum(positions_km**2, axis=-1))
+    across = np.sqrt(np.maximum(height**2 - along**2, 0.0))
+    return np.asarray(np.where(along < 0, across, height + along) - EARTH_RADIUS_KM)

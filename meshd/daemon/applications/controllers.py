@@ -20,10 +20,13 @@ from meshd.daemon.applications.messenger import ModelMessenger
 from meshd.daemon.applications.model_workers import PATIENCE_NS, release_blobs
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.model_names import MODELS_FILE, published_models
-from meshd.routing.region import RADIUS_KM, RegionQuery
+from meshd.routing.region import RegionQuery
 from meshd.serving.controller import Deployment, ModelController, Outgoing
 from meshd.serving.coverage import CoverageReader, Place
 from meshd.sky.places import place_in
+from meshd.sky.regions import RADIUS_KM, find_region
+from meshd.sky.sky import Sky
+from meshd.sky.stations import GroundStation
 from meshd.sky.timescale import format_time
 from protocols import cid as cids
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
@@ -201,6 +204,8 @@ class ModelControllers:
         """Resolve the `--over` arguments of a request into places, or raise `InputError`."""
         source = self._context.plan_source
         places = []
+        if unused := sorted(request.outlines.keys() - set(request.over)):
+            raise InputError("bad-service", f"the outline {unused[0]!r} is not listed in 'over'")
         for text in request.over:
             if self._context.lattice is not None:
                 message = f"--over {text} needs a contact plan, and a lattice has none; use --on"
@@ -210,17 +215,38 @@ class ModelControllers:
                 raise InputError(
                     "bad-service", message + ", or start the daemon with --constellation"
                 )
-            station = place_in(source.sky, text)
-            if isinstance(station, int):
-                if station < source.sky.n_satellites:
-                    raise InputError("bad-service", f"{text} is a satellite; name it with --on")
-                station = source.sky.stations[station - source.sky.n_satellites]
-            point = f"{station.latitude_deg:f},{station.longitude_deg:f}"
+            outline = request.outlines.get(text, "")
+            station = None if outline else _station_at(source.sky, text)
+            point = f"{station.latitude_deg:f},{station.longitude_deg:f}" if station else text
             radius_km = RADIUS_KM if request.radius_km is None else request.radius_km
-            query = RegionQuery(point, radius_km, request.speed_km_h, request.heading_deg)
+            motion = (request.speed_km_h, request.heading_deg)
+            query = RegionQuery(point, radius_km, *motion, outline=outline)
             region = query.region(self._context.clock.now())
-            places.append(Place(station.name or text, region, request.radius_km is not None))
+            name = region.area.name if region.area else (station and station.name) or text
+            places.append(Place(name, region, request.radius_km is not None or station is None))
         return tuple(places)
+
+
+def _station_at(sky: Sky, text: str) -> GroundStation | None:
+    """Return the station, city or point that `--over` names, or None if it names a larger region.
+
+    Raises:
+        InputError: "bad-service" if it names a satellite.
+        NotFound: "unknown-site" if it names nothing.
+    """
+    try:
+        station = place_in(sky, text)
+    except NotFound as unknown:
+        try:
+            find_region(text)
+        except NotFound as error:
+            raise NotFound(unknown.code, error.message) from None
+        return None
+    if not isinstance(station, int):
+        return station
+    if station < sky.n_satellites:
+        raise InputError("bad-service", f"{text} is a satellite; name it with --on")
+    return sky.stations[station - sky.n_satellites]
 
 
 def _blobs_of(spec: ModelSpec) -> list[Cid]:
