@@ -45,6 +45,12 @@ BEYOND_EUROPE = {
 LEFT_OUT = ("Caspian Sea", "Strait of Gibraltar", "Mediterranean Sea", "Gulf of Aden")
 """Waters that are part of no ocean. The seas behind them are left out with them."""
 
+SOUTH_PACIFIC = ("Tasman Sea", "Coral Sea", "Banda Sea", "Java Sea", "Arafura Sea")
+"""Seas that the IHO counts as part of the Pacific, although they also border the Indian Ocean."""
+
+CODE_OWNERS = {"AU": "Australia", "BR": "Brazil", "FR": "France"}
+"""The countries whose codes Natural Earth also gives to some of their outlying islands."""
+
 ALIASES = {
     "united-kingdom": ["uk", "great-britain", "britain"],
     "turkey": ["turkiye"],
@@ -65,7 +71,7 @@ def countries(features: list[Any]) -> Iterator[dict[str, Any]]:
             continue
         names = [keys[key] for key in ("NAME", "NAME_EN", "NAME_LONG", "ADMIN")]
         names = [name for name in names if "." not in name]
-        if keys["ISO_A2_EH"] in ("AU", "BR", "FR") and keys["ADMIN"] != keys["SOVEREIGNT"]:
+        if keys["ISO_A2_EH"] in CODE_OWNERS and keys["ADMIN"] != CODE_OWNERS[keys["ISO_A2_EH"]]:
             continue  # These outlying islands have no code of their own.
         codes = [keys["ISO_A2_EH"], keys["ISO_A3_EH"]]
         first = "United States" if codes[0] == "US" else names[0]
@@ -90,7 +96,9 @@ def oceans(features: list[Any]) -> Iterator[dict[str, Any]]:
     """Yield the oceans. Each sea is joined to the ocean with which it shares the longest border."""
     waters = [(f["properties"]["name"], shape(f["geometry"]).buffer(0.02)) for f in features]
     found = {name: area for name, area in waters if name.endswith("OCEAN")}
-    seas = [area for name, area in waters if name not in (*found, *LEFT_OUT)]
+    seas = [area for name, area in waters if name not in (*found, *LEFT_OUT, *SOUTH_PACIFIC)]
+    for area in (area for name, area in waters if name in SOUTH_PACIFIC):
+        found["SOUTH PACIFIC OCEAN"] |= area
     for _ in range(4):
         shared = [max((sea.intersection(a).area, n) for n, a in found.items()) for sea in seas]
         for sea, (overlap, name) in zip(seas, shared, strict=True):

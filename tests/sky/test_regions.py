@@ -138,6 +138,7 @@ def test_every_city_keeps_its_meaning_and_no_two_regions_share_a_name() -> None:
 
 
 @pytest.mark.parametrize("name", ["europe", "sunlit"])
+@pytest.mark.long
 def test_passes_agree_with_a_test_at_every_tenth_second(name: str) -> None:
     trajectory = make_trajectory(sky_from_preset("iridium"), START, START + HOUR)
     region = find_region(name)
@@ -172,6 +173,7 @@ def test_a_document_that_defines_no_area_is_refused(document: Any, message: str)
         parse_geojson(document if isinstance(document, str) else json.dumps(document), "f", 1_000.0)
 
 
+@pytest.mark.long
 def test_a_detailed_border_moves_by_at_most_a_hundredth_of_the_radius() -> None:
     disc = shapely.Point(0, 0).buffer(40, quad_segs=2_500)
     text = parse_geojson(json.dumps(mapping(disc)), "f", 1_000.0)
