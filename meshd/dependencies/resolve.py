@@ -137,26 +137,50 @@ def _fetch(
     bare = {_normalised(match[1]) for match in named} - versioned
     pins = [f"{name}=={installed[name]}" for name in sorted(bare) if name in installed]
     (folder / "pins.txt").write_text("\n".join(pins))
-    # uv prefers the versions that its output file already lists.
-    lock = folder / "lock.txt"
-    lock.write_text("".join(f"{name}=={version}\n" for name, version in installed.items()))
     constraints = ["--constraints", (folder / "pins.txt").as_uri()] if pins else []
     try:
-        compile_ = ["compile", "-", "--output-file", str(lock), "--no-header", *constraints]
-        _run_uv([*compile_, *target], settings, "\n".join(requirements))
+        lock = _lock(requirements, installed, [*constraints, *target], settings, folder)
     except InputError as error:
         at_fault = ", ".join(pin for pin in pins if pin in error.message)
         hint = f"\nThe version in {at_fault} is the one installed here; name another to change it."
         raise InputError(error.code, error.message + hint * bool(at_fault)) from None
     packages = folder / "packages"
     install = ["install", "--no-deps", "--requirements", "-", "--target", str(packages)]
-    _run_uv([*install, "--no-compile-bytecode", *target], settings, lock.read_text())
+    _run_uv([*install, "--no-compile-bytecode", *target], settings, lock)
     distributions = sorted(packages.glob("*.dist-info"))
     if len(distributions) > WHEELS_MAX:
         message = f"they need {len(distributions)} packages, and the limit is {WHEELS_MAX}"
         raise InputError("bad-requirement", message)
     with ThreadPoolExecutor(os.cpu_count()) as threads:  # zlib releases the interpreter's lock.
         return list(threads.map(lambda each: _packed(each, folder.parent), distributions))
+
+
+def _lock(
+    requirements: Sequence[str],
+    preferred: dict[str, str],
+    options: list[str],
+    settings: IndexSettings,
+    folder: Path,
+) -> str:
+    """Return the exact version of every package that is needed, as a requirements file.
+
+    uv prefers the versions that its output file already lists. It looks for such a version only in
+    the first index that has it, which may lack this platform's wheel. The resolution is therefore
+    retried without the preferences for the packages that an error names.
+    """
+    lock = folder / "lock.txt"
+    command = ["compile", "-", "--output-file", str(lock), "--no-header", *options]
+    while True:
+        lock.write_text("".join(f"{name}=={version}\n" for name, version in preferred.items()))
+        try:
+            _run_uv(command, settings, "\n".join(requirements))
+        except InputError as error:
+            named = set(re.findall(r"([a-z0-9-]+)==", error.message)).intersection(preferred)
+            if not named:
+                raise
+            preferred = {name: version for name, version in preferred.items() if name not in named}
+        else:
+            return lock.read_text()
 
 
 def _packed(dist_info: Path, cache: Path) -> ResolvedWheel:

@@ -71,6 +71,22 @@ def test_each_platform_gets_its_own_wheel_or_a_refusal_by_name(index: Path) -> N
         resolved("high")
 
 
+def test_installed_version_is_found_in_a_later_index_for_another_platform(
+    index: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    for machine in ("x86_64", "aarch64"):
+        page = tmp_path / machine / "fast"
+        page.mkdir(parents=True)
+        wheel = make_wheel(page, "fast", tag=f"py3-none-manylinux_2_17_{machine}")
+        (page / "index.html").write_text(f'<a href="{wheel.name}">{wheel.name}</a>')
+    monkeypatch.delenv("PIP_NO_INDEX")
+    monkeypatch.setenv("PIP_INDEX_URL", (tmp_path / "aarch64").as_uri())
+    monkeypatch.setenv("PIP_EXTRA_INDEX_URL", (tmp_path / "x86_64").as_uri())
+    (tmp_path / "site" / "fast-1.0.dist-info").mkdir(parents=True)
+    monkeypatch.syspath_prepend(tmp_path / "site")
+    assert "aarch64" in resolved("fast", platform="aarch64-manylinux_2_28")
+
+
 def test_resolution_is_reused_without_uv_until_a_wheel_changes(
     index: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
