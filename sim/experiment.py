@@ -61,6 +61,7 @@ from sim.scenario.files import (
     script_key_lines,
     with_location,
 )
+from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.modes import mode_of
 from sim.scenario.node_selection import as_names
 from sim.scenario.schedule import HOLDER, ScheduledAction, resolve_nodes, schedule_of
@@ -124,6 +125,8 @@ def run_experiment(
     setting = setting or prepare(document)
     try:
         check_supported(scenario, driver)
+        if setting.is_lazy and driver != "heap":
+            raise ScenarioError(f"the {driver} driver needs {ALL_WHOLE}", "node.whole")
         mode = mode_of(scenario, document.folder, driver)
         path = document.folder / scenario.script
         script = load_script(path) if scenario.script else None
@@ -384,11 +387,13 @@ class ExperimentMesh:
         self.seed = runner.mesh.seed
         """The random seed of this run."""
         self.names = runner.setting.names
-        """Names of all nodes of the mesh."""
+        """Names of all nodes of the mesh, or only of its stations with `whole = "reached"`."""
+        self.parameters = dict(runner.scenario.parameters or {})
+        """The scenario's `parameters`, by name."""
         self.stations = runner.setting.stations
         """Names of the ground stations, or of all nodes if the mesh has no ground station."""
         self.plan = runner.setting.plan
-        """The contact plan; None if the nodes are joined only by cables."""
+        """The contact plan; None with `whole = "reached"`, or if only cables join the nodes."""
 
     @property
     def now(self) -> Instant:
@@ -438,7 +443,7 @@ class ExperimentMesh:
             ScenarioError: If a name or pattern matches no node.
             InputError: "unsupported-action" if the driver does not support the action.
         """
-        return await self._runner.act(resolve_nodes(action, self.names))
+        return await self._runner.act(resolve_nodes(action, self._runner.setting.selectable))
 
     async def start(self, *nodes: str) -> None:
         """Start nodes that the scenario lists in `node.asleep`.

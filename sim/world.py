@@ -16,8 +16,8 @@ that runs the nodes is in `sim.engine.simulator`.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
 from typing import ClassVar, Literal
 
 import msgspec
@@ -130,6 +130,8 @@ class WorldOptions:
     """Whether lost frames stay lost. Otherwise the link retransmits them; later frames wait."""
     lattice: LatticeSpec | None = None
     """The lattice by which nodes route, or None if they are given the world's contact plan."""
+    parameters: Mapping[str, float] = field(default_factory=dict)
+    """The scenario's `parameters`, which only its script reads."""
 
 
 class World(Simulator):
@@ -169,7 +171,7 @@ class World(Simulator):
         self._packet_ids: dict[str, PacketIds] = {}
         self._roster: Roster | None = None
         self.authorities = CertificateAuthorities(seed, options.signatures, options.operators)
-        self.medium = Medium(seed, plan, options.loss, resends=not options.drops_lost_frames)
+        self.medium = self._new_medium()
         self.links = self.link_layer_type(self, self.medium, options.heartbeat_ns)
         self.injector = FaultInjector(
             self, self.medium, self.links, self.recorder, self.authorities
@@ -185,6 +187,10 @@ class World(Simulator):
             RunShard: lambda host, shard: self._executors[host.index].run(shard),
             StopShard: lambda host, effect: self._executors[host.index].stop(effect.run),
         }
+
+    def _new_medium(self) -> Medium:
+        resends = not self.options.drops_lost_frames
+        return Medium(self.seed, self.plan, self.options.loss, resends=resends)
 
     def _new_node(self, host: Host) -> Node:
         rng = random_stream(self.seed, host.name, "node", host.incarnation)
@@ -354,6 +360,10 @@ class World(Simulator):
     def heal(self) -> None:
         """End every partition and cut, and reconnect all isolated nodes."""
         self.medium.partitions.clear()
+
+    def recover(self) -> None:
+        """End all faults, and restart every node that has crashed."""
+        self.injector.recover()
 
     # --- requests of users ----------------------------------------------------------------------
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 
 import numpy as np
 from numpy.typing import NDArray
@@ -99,7 +100,11 @@ class Horizon:
         return self.rings.sites(*self.rings.within(place / radius_km, reach, middle))
 
 
+@lru_cache(128)
 def station_frames(station: GroundStation, first: int, seconds: int) -> FloatArray:
-    """Return a station's inertial position and zenith at whole seconds, (seconds, 2, 3)."""
+    """Return a station's inertial position and zenith at whole seconds, (seconds, 2, 3).
+
+    The result is cached, because each of a station's links needs it, and must not be changed.
+    """
     instants = WALKER_EPOCH + (first + np.arange(seconds, dtype=np.int64)) * SECOND
     return to_inertial(np.concatenate([ecef_km([station]), zenith([station])]), instants)

@@ -7,6 +7,7 @@ import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields, replace
+from functools import lru_cache
 from typing import Literal, TypeAlias
 
 import numpy as np
@@ -324,6 +325,11 @@ _IN_SHELL = re.compile(r"(?P<shell>.+)-(?P<plane>[1-9]\d*)-(?P<slot>[1-9]\d*)", 
 """Pattern of a satellite's name in a Walker shell: `<shell>-<plane>-<slot>`."""
 
 
+@lru_cache(1_024)
+def _folded(shell_name: str) -> str:
+    return fold(shell_name)
+
+
 def _find(folded: str, index: Mapping[str, int], shells: tuple[Shell, ...]) -> int | None:
     """Return the site index for a name normalised by `fold`, or None if there is no such site.
 
@@ -334,11 +340,12 @@ def _find(folded: str, index: Mapping[str, int], shells: tuple[Shell, ...]) -> i
     match = _IN_SHELL.fullmatch(folded) if site is None and shells else None
     if match is None:
         return site
+    name = match["shell"]
     plane = int(match["plane"])
     slot = int(match["slot"])
     base = 0
     for shell in shells:
-        if fold(shell.name) == match["shell"] and plane <= shell.planes and slot <= shell.slots:
+        if _folded(shell.name) == name and plane <= shell.planes and slot <= shell.slots:
             return base + (plane - 1) * shell.slots + slot - 1
         base += shell.total
     return None

@@ -127,6 +127,8 @@ def run_progress(scenario: Scenario, topology: Topology, mode: Mode) -> Iterator
 
     def describe() -> str:
         spent_s = time.monotonic() - began
+        if topology.is_lazy:  # the work depends on which nodes become whole
+            return f"simulating a lattice ... {spent_s:.0f} s so far"
         left = format_duration(max(1, round(model.seconds_left(now, spent_s))))
         done = f"{(now - start) // SECOND} of {scenario.duration_ns / SECOND:.0f} s"
         return f"simulating ({mode}) ... {done} in {spent_s:.0f} s, about {left} left"

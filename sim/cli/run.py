@@ -250,7 +250,7 @@ def _run_driver(
     summarize = summarize_failed_run if failure else summarize_run
     result = summarize(scenario, outcome, time.perf_counter() - began)
     if folder is not None:
-        chart = map_data_of(topology, scenario.start)
+        chart = map_data_of(topology, scenario.start, outcome)
         _save(
             folder, FinishedRun(document, changes, result, outcome, chart, trace, topology, files)
         )

@@ -25,7 +25,9 @@ from sim.drivers.mesh import Mesh
 from sim.drivers.packet_worlds import PacketWorld, PathWorld, PlannedCensus, PlannedWorld, packet_of
 from sim.engine.planned_links import is_predictable
 from sim.engine.trace import TraceSink
-from sim.outcomes.outcome import Outcome, PacketOutcome, Sample
+from sim.lazy_world import LazyWorld
+from sim.outcomes.lazy_census import LazyCensus
+from sim.outcomes.outcome import WHOLE_PEAK_COUNTER, Outcome, PacketOutcome, Sample
 from sim.outcomes.recorder import job_outcome
 from sim.outcomes.samples import NodeCensus, TrafficSampler, link_totals, samples_of
 from sim.scenario.actions import (
@@ -51,7 +53,7 @@ from sim.scenario.modes import TRAFFIC, can_fail
 from sim.scenario.node_selection import as_names, select_nodes
 from sim.scenario.schedule import schedule_of
 from sim.scenario.schema import Mode, Scenario
-from sim.scenario.topology import Topology, roster_of
+from sim.scenario.topology import PLAN_MARGIN_NS, Topology, roster_of
 from sim.scenario.workload import busiest_holder, modelled_service_turn
 from sim.world import World, WorldOptions, post_letter, submit_job
 
@@ -75,11 +77,7 @@ class NodeMesh:
         self.names = setting.names
         self.mode = mode
         self.world = world = build_world(scenario, setting, seed, mode)
-        self._census = (
-            PlannedCensus(world)
-            if isinstance(world, PlannedWorld)
-            else NodeCensus(world.hosts_by_index, world.plan, has_work=mode == "full")
-        )
+        self._census = _census_of(world, mode)
         self._samples: list[Sample] = []
         self._traffic = TrafficSampler(scenario.start)
         self._out: set[str] = set()
@@ -132,7 +130,7 @@ class NodeMesh:
         world.settle()
         counts = world.count_packets()
         packets = tuple(map(copy, recorder.sent.values()))
-        return Outcome(
+        outcome = Outcome(
             driver="heap",
             seed=self.seed,
             start=self.start,
@@ -155,6 +153,15 @@ class NodeMesh:
             broken=recorder.failures,
             trace_hash=world.trace.hash if self.mode == "full" else _hash_of(packets),
             mode=self.mode,
+        )
+        if not isinstance(world, LazyWorld):
+            return outcome
+        whole = world.whole_names
+        return msgspec.structs.replace(
+            outcome,
+            nodes=whole,
+            dormant=world.lattice.n_sites - len(whole),
+            counters={**outcome.counters, WHOLE_PEAK_COUNTER: world.whole_peak},
         )
 
     # --- actions --------------------------------------------------------------------------------
@@ -188,7 +195,8 @@ class NodeMesh:
             self.world.kill(name, torn=action.torn)
 
     def _restart(self, name: str) -> None:
-        if self.world.host(name).node is None:
+        host = self.world.hosts[name]
+        if host.node is None and not host.is_dormant:
             self.world.restart(name)
 
     def _partition(self, action: Partition) -> None:
@@ -200,14 +208,22 @@ class NodeMesh:
 
     def _recover(self, action: Recover) -> None:
         self._out.clear()
-        self.world.injector.recover()
+        self.world.recover()
 
     def _cut_off(self, names: set[str]) -> None:
         self._out = names
         self.world.cut_off(sorted(names))
 
     def _name(self, index: int) -> str:
-        return self.names[index]
+        return self.world.hosts_by_index[index].name
+
+
+def _census_of(world: World, mode: Mode) -> PlannedCensus | NodeCensus:
+    if isinstance(world, PlannedWorld):
+        return PlannedCensus(world)
+    if isinstance(world, LazyWorld):
+        return LazyCensus(world.hosts_by_index, world.fleet)
+    return NodeCensus(world.hosts_by_index, world.plan, has_work=mode == "full")
 
 
 def _hash_of(packets: tuple[PacketOutcome, ...]) -> str:
@@ -272,15 +288,22 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
         check_invariants=scenario.invariants and mode == "full",
         drops_lost_frames=scenario.link.lost_frames == "dropped",
         lattice=setting.lattice,
+        parameters=scenario.parameters or {},
     )
-    world = _world_type(scenario, setting, mode)(seed, setting.plan, scenario.start, options)
     flying = WorkPolicy(node.slots, craft=spacecraft_named(node.craft))
+    known = setting.selectable
+    asleep = set(select_nodes(known, node.asleep, "node.asleep")) if node.asleep else set()
+    if setting.is_lazy:
+        span = scenario.start, scenario.end + PLAN_MARGIN_NS
+        lazy = LazyWorld(seed, span, options, (flying, WorkPolicy(node.ground_slots)), node.speed)
+        lazy.kill_sites(sorted(map(lazy.lattice.index_of, asleep)))
+        return lazy
+    world = _world_type(scenario, setting, mode)(seed, setting.plan, scenario.start, options)
     for name, kind in zip(setting.names, setting.kinds, strict=True):
         work = flying if kind == "satellite" else WorkPolicy(node.ground_slots)
         if setting.lattice is not None:
             work = work_at(setting.lattice, name, work)
         world.add(name, name if setting.is_site(name) else "", work, node.speed)
-    asleep = set(select_nodes(setting.names, node.asleep, "node.asleep")) if node.asleep else set()
     world.start(*(name for name in setting.names if name not in asleep))
     for a, b, light in setting.cables:
         world.connect(a, b, light)

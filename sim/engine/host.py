@@ -262,6 +262,8 @@ class Host:
     speed: float = 1.0
     node: Node | None = None
     """The running node, or None while it is down."""
+    is_dormant: bool = False
+    """Whether the host counts as running although it has no node (see `sim.lazy_world`)."""
     incarnation: int = 0
     """A counter that increases at every start and crash, so that stale callbacks can be ignored."""
     disk: Disk = field(default_factory=Disk)

@@ -94,7 +94,7 @@ class LinkLayer:
         channel = dial.channel
         if host.incarnation != dial.incarnation:
             return
-        if other.node is None or not self._passes(dial):
+        if (other.node is None and not other.is_dormant) or not self._passes(dial):
             self._fail(host, dial.effect, max(dial.timeout, simulator.now))
             return
         link = Link(LinkId(len(self.all_links) + 1), (host.index, other.index), channel)

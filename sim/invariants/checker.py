@@ -67,6 +67,8 @@ class InvariantChecker:
         self._lives: dict[int, int] = {}
         self._up: set[tuple[int, LinkId]] = set()
         self._ever: set[tuple[int, LinkId]] = set()
+        self._links: dict[int, list[LinkId]] = {}
+        """The links that each host has had since it last started."""
         self._delivered: dict[tuple[JobId, int], str] = {}
         self._ended: dict[JobId, str] = {}
         self._free_at: dict[tuple[LinkId, int], Instant] = {}
@@ -108,6 +110,7 @@ class InvariantChecker:
                 require(key not in self._ever, "a LinkId is used once", host.name, link)
                 self._up.add(key)
                 self._ever.add(key)
+                self._links.setdefault(host.index, []).append(link)
             case LinkDown(link=link, code=code):
                 self._up.discard((host.index, link))
                 self.reached[f"a link ended: {code}"] += 1
@@ -149,10 +152,15 @@ class InvariantChecker:
 
     def on_killed(self, host: Host) -> None:
         """Forget the links of a node that has crashed, and notify all invariants of the crash."""
-        del self._lives[host.index]
-        self._up = {key for key in self._up if key[0] != host.index}
+        self._lives.pop(host.index, None)
+        self._up.difference_update((host.index, link) for link in self._links.pop(host.index, ()))
         for invariant in self._invariants:
             invariant.on_killed(host)
+
+    def on_dormant(self, host: Host) -> None:
+        """Forget a node that is discarded while its links stay up, so that another may use them."""
+        self._ever.difference_update((host.index, link) for link in host.links)
+        self.on_killed(host)
 
     def on_packet_swallowed(self, packet: PacketId) -> None:
         """Record that a black-hole node dropped a packet, so that its loss is not a violation."""

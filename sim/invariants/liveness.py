@@ -44,7 +44,7 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder) -> None:
     """
     for host in simulator.hosts.values():
         require(
-            host.node is not None or host.incarnation == 0,
+            host.node is not None or host.incarnation == 0 or host.is_dormant,
             "every crashed node has restarted",
             host.name,
         )

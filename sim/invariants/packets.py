@@ -39,7 +39,7 @@ class ForwardingRules(Invariant):
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._came: dict[tuple[int, PacketId], set[int]] = {}
-        self._accepted: set[tuple[int, PacketId, int]] = set()
+        self._accepted: set[tuple[int, int, PacketId, int]] = set()
         self._sent: set[tuple[int, NodeId, PacketId, int]] = set()
         self._delivered: set[tuple[int, int, PacketId]] = set()
         self._urgent: dict[PacketId, Priority] = {}
@@ -56,8 +56,6 @@ class ForwardingRules(Invariant):
     ) -> None:
         if isinstance(message, Packet):
             self._came.setdefault((host.index, message.id), set()).add(len(message.hops))
-        if isinstance(event, Started):
-            self._accepted = {key for key in self._accepted if key[0] != host.index}
         notes = [effect for effect in effects if isinstance(effect, Note)]
         self._forged = {note.fields["packet"] for note in notes if note.code == "forged-source"}
         for effect in effects:
@@ -84,7 +82,7 @@ class ForwardingRules(Invariant):
                 require(first == urgent, "no hop changes a packet's priority", message.id)
                 self._forwarded(host, sent.link, message, local_time)
             case Accepted(packet=packet, hop=hop):
-                key = (host.index, packet, hop)
+                key = (host.index, host.incarnation, packet, hop)
                 self.reached["a packet came again and was accepted again"] += key in self._accepted
                 self._accepted.add(key)
                 self._custody(host, packet, hop)

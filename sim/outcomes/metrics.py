@@ -203,6 +203,7 @@ METRICS: dict[str, tuple[str, _Measure]] = {
         lambda f: f.most("temperature_c_most"),
     ),
     "alive": ("nodes alive at the end", lambda f: f.last("alive")),
+    "nodes_whole": ("nodes that were simulated in full", lambda f: len(f.outcome.nodes)),
     "links_missing": (
         "planned links that are not up at the end",
         lambda f: f.last("links_planned") - f.last("links_up"),

@@ -9,6 +9,9 @@ from protocols.types import Duration, Instant
 LATENESS_COUNTER = "late_ms_worst"
 """Name of the real driver's counter for its worst lag behind real time, in milliseconds."""
 
+WHOLE_PEAK_COUNTER = "nodes_whole_peak"
+"""Name of the counter for the most nodes that were whole at one time, if some were dormant."""
+
 
 class PacketOutcome(msgspec.Struct):
     """The record of one packet sent by an application, which is filled in while the mesh runs.
@@ -158,3 +161,5 @@ class Outcome(msgspec.Struct, frozen=True):
     In mode `full` it covers every event and effect, and in the fast modes every packet outcome.
     """
     mode: str = "full"
+    dormant: int = 0
+    """Number of further nodes, which `nodes` does not list because they never became whole."""

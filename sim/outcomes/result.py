@@ -7,7 +7,7 @@ import msgspec
 from meshd.jobs.states import Phase
 from protocols.types import SECOND
 from sim.outcomes.metrics import compute_metrics, evaluate_expectations
-from sim.outcomes.outcome import LATENESS_COUNTER, Outcome
+from sim.outcomes.outcome import LATENESS_COUNTER, WHOLE_PEAK_COUNTER, Outcome
 from sim.scenario.schema import Expectation, Scenario
 
 LATENESS_MAX_MS = 1_000.0
@@ -75,7 +75,7 @@ def summarize_run(scenario: Scenario, outcome: Outcome, wall_seconds: float) -> 
         driver=outcome.driver,
         seed=outcome.seed,
         trace_hash=outcome.trace_hash,
-        nodes=len(outcome.nodes),
+        nodes=len(outcome.nodes) + outcome.dormant,
         sim_seconds=(outcome.finish - outcome.start) / SECOND,
         wall_seconds=round(wall_seconds, 3),
         metrics=compute_metrics(outcome),
@@ -106,7 +106,7 @@ def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
     rows = [
         ("driver, seed", f"{result.driver}, {result.seed}"),
         ("mode", result.mode),
-        ("nodes", str(result.nodes)),
+        ("nodes", f"{result.nodes}{whole_share(result)}"),
         ("simulated", f"{result.sim_seconds:g} s in {result.wall_seconds:.1f} s"),
         ("events", f"{events:,.0f}{speed}"),
         (
@@ -130,6 +130,14 @@ def result_rows(result: RunResult, outcome: Outcome) -> list[tuple[str, str]]:
         rows.append((f"at {at:g} s", f"{what} {_few(nodes)}"))
     hashed = "trace" if result.mode == "full" else "fates"
     return [*rows, (hashed, result.trace_hash)] if result.trace_hash else rows
+
+
+def whole_share(result: RunResult) -> str:
+    """Return the words that follow a run's number of nodes, or "" if none could be dormant."""
+    peak = result.metrics.get(WHOLE_PEAK_COUNTER)
+    if peak is None:
+        return ""
+    return f", of which {result.metrics['nodes_whole']:,.0f} were whole ({peak:,.0f} at once)"
 
 
 def _few(names: tuple[str, ...]) -> str:

@@ -8,12 +8,17 @@ from __future__ import annotations
 import msgspec
 import numpy as np
 
+from meshd.lattice import Lattice
 from meshd.sky.stations import geodetic, to_fixed
 from protocols.types import Instant
+from sim.outcomes.outcome import Outcome
 from sim.scenario.topology import Topology
 
 LINKS_MAX = 50_000
 """Maximum number of links stored in `map.json`. Any further links are omitted."""
+
+WHOLE_PLACES_MAX = 5_000
+"""Maximum number of satellites stored in `map.json` for a lattice with dormant satellites."""
 
 
 class NodePosition(msgspec.Struct, frozen=True):
@@ -40,11 +45,28 @@ class MapData(msgspec.Struct, frozen=True):
         return any(place.latitude_deg is not None for place in self.places)
 
 
-def map_data_of(topology: Topology, at: Instant) -> MapData:
+def _lazy_map(lattice: Lattice, outcome: Outcome | None, at: Instant) -> MapData:
+    """Return the positions of the stations and of some whole nodes, those on paths first."""
+    stations = [station.name for station in lattice.sky.stations]
+    paths = (name for packet in outcome.packets for name in packet.path) if outcome else ()
+    names = list(dict.fromkeys((*stations, *paths, *(outcome.nodes if outcome else ()))))
+    sites = [lattice.index_of(name) for name in names[: len(stations) + WHOLE_PLACES_MAX]]
+    fixed = to_fixed(lattice.positions(sites, at)[None], np.array([at], dtype=np.int64))[0]
+    places = tuple(
+        NodePosition(lattice.name_of(site), lattice.sky.kinds[site], *geodetic(position))
+        for site, position in zip(sites, fixed, strict=True)
+    )
+    return MapData(at, places, ())
+
+
+def map_data_of(topology: Topology, at: Instant, outcome: Outcome | None = None) -> MapData:
     """Return the node positions and links at an instant.
 
-    A satellite whose orbit cannot be propagated to that instant gets no position.
+    A satellite whose orbit cannot be propagated to that instant gets no position. The map of a lazy
+    topology has no links, and only satellites that were whole in `outcome`.
     """
+    if topology.is_lazy and topology.lattice:
+        return _lazy_map(topology.lattice.lattice, outcome, at)
     index = {name: number for number, name in enumerate(topology.names)}
     links = [(index[a], index[b]) for a, b, _ in topology.cables]
     plan = topology.plan

@@ -67,6 +67,8 @@ def map_plot(chart: MapData, outcome: Outcome) -> list[Plot]:
         f"{format_time(chart.at)[:19].replace('T', ' ')} UTC, with the {len(chart.links)} links "
         "planned then."
     )
+    if outcome.dormant:
+        caption = f"The stations, and {satellites:,} of the satellites that were whole nodes."
     if path:
         caption += (
             f" The red line is the path of the first relayed packet, {path[0]} to {path[-1]}, "

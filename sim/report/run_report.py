@@ -14,7 +14,8 @@ from meshd.sky import format_time
 from protocols.errors import NotFound
 from protocols.types import SECOND, Instant
 from sim.outcomes.metrics import METRICS
-from sim.outcomes.outcome import JobOutcome, Outcome
+from sim.outcomes.outcome import WHOLE_PEAK_COUNTER, JobOutcome, Outcome
+from sim.outcomes.result import whole_share
 from sim.report import html
 from sim.report.html import Markup
 from sim.report.job_plots import job_plots
@@ -113,6 +114,8 @@ def plot_named(plots: list[Plot], name: str) -> Plot:
 
 def _player(run: SavedRun) -> str:
     """Return an iframe with an embedded dashboard that plays back the run."""
+    if WHOLE_PEAK_COUNTER in run.outcome.counters:
+        return ""  # the player needs a contact plan
     page = escape(page_html(RunScene(run).answers()))
     return f'<iframe title="The run, to play" allow="fullscreen" srcdoc="{page}"></iframe>'
 
@@ -122,7 +125,7 @@ def _header(record: RunRecord, outcome: Outcome) -> str:
         f"{record.driver} driver",
         f"mode {record.mode}",
         f"seed {record.seed}",
-        f"{record.nodes:,} nodes",
+        f"{record.nodes:,} nodes{whole_share(record)}",
         f"{record.sim_seconds:,g} s of mission time",
         f"from {_utc(outcome.start)} UTC",
     )

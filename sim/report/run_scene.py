@@ -34,6 +34,8 @@ from protocols.errors import InputError, MeshError
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.report.run_folder import SavedRun, topology_of
 from sim.report.run_states import outages_of, states_of
+from sim.scenario.errors import ScenarioError
+from sim.scenario.lattice_plan import ALL_WHOLE
 from sim.scenario.topology import PLAN_MARGIN_NS, Topology
 
 EMBEDDED_FRAMES_MAX = 24
@@ -65,6 +67,8 @@ class RunScene:
         self._end = run.outcome.finish
         try:
             self._topology = run.topology or topology_of(run, run_code)
+            if self._topology.is_lazy:
+                raise ScenarioError(f"playing a run needs {ALL_WHOLE}")
         except MeshError as error:
             self.note = f"Only the start is shown: {error.message}."
             self._end = self._start

@@ -116,7 +116,7 @@ def _gossip(outcome: Outcome, series: SampleSeries, clock: TimeAxis) -> Plot | N
     def paint(axes: Axes) -> None:
         _steps(axes, clock, known, GREEN, "known", 100)
         if alive:
-            _steps(axes, clock, alive, GREY, "alive", 100 / len(outcome.nodes))
+            _steps(axes, clock, alive, GREY, "alive", 100 / (len(outcome.nodes) + outcome.dormant))
         axes.set_ylim(-3, 104)
         axes.set_ylabel("%")
         draw_timeline(axes, clock, outcome)

@@ -74,7 +74,7 @@ def drawn_plane(topology: Topology, seed: int, where: str) -> tuple[str, ...]:
     for shell in sky.shells if sky else ():
         for _ in range(shell.planes):
             names = sky.names[first : first + shell.slots] if sky else ()
-            planes.append(tuple(name for name in names if name in running))
+            planes.append(tuple(name for name in names if topology.is_lazy or name in running))
             first += shell.slots
     if not any(planes):
         message = (

@@ -216,6 +216,8 @@ def check_scenario(scenario: Scenario) -> None:
         raise ScenarioError("give exactly one of constellation, catalog and members")
     if (scenario.cables or scenario.contacts) and not scenario.members:
         raise ScenarioError("cables and contacts need `members`: with orbits, links are predicted")
+    if scenario.parameters and not scenario.script:
+        raise ScenarioError("only a script reads parameters, and there is none", "parameters")
     check_names(scenario.link)
     _parse(spacecraft_named, scenario.node.craft, "node.craft")
     _parse(parse_time, scenario.epoch, "epoch")
@@ -405,7 +407,8 @@ def to_toml(scenario: Scenario) -> str:
     data: dict[str, Any] = msgspec.to_builtins(scenario, order=None)
     defaults = _defaults(scenario)
     lines = [f"# Question: {' '.join(scenario.question.split())}"]
-    plain = {key: data[key] for key in data if key not in (*TABLES, *LISTS, "expect")}
+    numbers = ("parameters", "expect")
+    plain = {key: data[key] for key in data if key not in (*TABLES, *LISTS, *numbers)}
     lines += _pairs(plain, defaults)
     for key in TABLES:
         if data[key] and data[key] != defaults[key]:
@@ -415,8 +418,8 @@ def to_toml(scenario: Scenario) -> str:
             if key != "timeline":
                 value.pop("do", None)  # [[jobs]] are always `submit`
             lines += ["", f"[[{key}]]", *_pairs(value, _defaults(item))]
-    if scenario.expect:
-        lines += ["", "[expect]", *_pairs(scenario.expect, {})]
+    for key in filter(data.get, numbers):
+        lines += ["", f"[{key}]", *_pairs(data[key], {})]
     return "\n".join(lines) + "\n"
 
 

@@ -6,26 +6,59 @@ with it.
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import numpy as np
 
+from meshd.contacts import policy_for
 from meshd.contacts.plan import ContactColumns, ContactPlan, PlanHeader, assemble, plan_digest
 from meshd.contacts.trajectory import make_trajectory
 from meshd.lattice import Lattice
+from meshd.sky import sky_from_preset
+from protocols.errors import MeshError
 from protocols.types import Instant
 from sim.scenario.errors import ScenarioError
+from sim.scenario.schema import Scenario, Subset
 
 WHOLE_LATTICE_MAX = 5_000
 """Maximum number of sites in a lattice of which every site is simulated as a whole node."""
 
+ALL_WHOLE = f'a whole node at every site: whole = "all", and at most {WHOLE_LATTICE_MAX:,} sites'
+"""The end of an error message about a feature that a lattice with dormant satellites lacks."""
 
-def check_whole_lattice(lattice: Lattice) -> None:
-    """Raise `ScenarioError` if a lattice is too large to have a whole node at every site."""
-    if lattice.n_sites > WHOLE_LATTICE_MAX:
+
+def has_lattice(scenario: Scenario) -> bool:
+    """Return whether a scenario's link policy is `lattice`, by choice or by default."""
+    if scenario.link.isl is None and scenario.constellation:
+        with suppress(MeshError):  # `build_topology` reports an invalid constellation
+            return policy_for(sky_from_preset(scenario.constellation)).isl == "lattice"
+    return scenario.link.isl == "lattice"
+
+
+def is_lazy(scenario: Scenario, lattice: Lattice) -> bool:
+    """Return whether the sites of a scenario's lattice become whole only when they are reached.
+
+    Raises:
+        ScenarioError: If the scenario asks for something that this choice rules out.
+    """
+    node = scenario.node
+    is_large = lattice.n_sites > WHOLE_LATTICE_MAX
+    if is_large and node.whole == "all":
         message = (
-            f"this lattice has {lattice.n_sites:,} sites, and at most {WHOLE_LATTICE_MAX:,} can be "
-            "simulated as whole nodes: use a smaller constellation"
+            f"this lattice has {lattice.n_sites:,} sites, and at most {WHOLE_LATTICE_MAX:,} can "
+            'all be whole nodes: set whole = "reached", or use a smaller constellation'
         )
-        raise ScenarioError(message, "constellation")
+        raise ScenarioError(message, "node.whole")
+    if not is_large and node.whole != "reached":
+        return False
+    needs = {
+        "subset": scenario.subset != Subset(),
+        "node.roster": node.roster not in (None, "neighbours"),
+        "node.upsets_per_h": node.upsets_per_h,
+    }
+    for key in filter(needs.get, needs):
+        raise ScenarioError(f"{key} needs {ALL_WHOLE}", key)
+    return True
 
 
 def plan_of_lattice(lattice: Lattice, start: Instant, end: Instant) -> ContactPlan:

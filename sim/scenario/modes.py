@@ -14,6 +14,7 @@ from meshd.intake.functions import is_function_name
 from meshd.sky import parse_duration
 from sim.scenario import actions
 from sim.scenario.errors import ScenarioError
+from sim.scenario.lattice_plan import has_lattice
 from sim.scenario.schema import Mode, Scenario
 from sim.scenario.script_source import ScriptUse, script_use_of
 
@@ -94,7 +95,7 @@ def _need_of_whole_nodes(scenario: Scenario, use: ScriptUse) -> str:
     tags = [str(action.__struct_config__.tag) for action in others]
     calls = sorted(use.members & _WORK_CALLS)
     needs = {
-        "the link policy lattice needs whole nodes": scenario.link.isl == "lattice",
+        "the link policy lattice needs whole nodes": has_lattice(scenario),
         "this scenario has jobs": scenario.jobs,
         "this scenario has letters": scenario.letters,
         "[liveness] needs invariant checks": scenario.liveness,

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
-from fnmatch import fnmatchcase
+from contextlib import suppress
+from fnmatch import fnmatchcase, translate
+from itertools import chain
 
 from meshd.names import fold, not_found
+from meshd.sky import Sky
+from protocols.errors import NotFound
 from sim.scenario.actions import NodeSelector
 from sim.scenario.errors import ScenarioError
 
@@ -15,7 +20,7 @@ def as_names(names: NodeSelector) -> tuple[str, ...]:
     return (names,) if isinstance(names, str) else names
 
 
-def select_nodes(known: Sequence[str], wanted: NodeSelector, where: str) -> tuple[str, ...]:
+def select_nodes(known: Sequence[str] | Sky, wanted: NodeSelector, where: str) -> tuple[str, ...]:
     """Return the names in `known` that match any of the `wanted` names or patterns, in known order.
 
     `*` and `?` are wildcards. Matching ignores case, and for plain names also accents.
@@ -23,6 +28,9 @@ def select_nodes(known: Sequence[str], wanted: NodeSelector, where: str) -> tupl
     Raises:
         ScenarioError: If a name or pattern matches no node. `where` is the scenario key to report.
     """
+    if isinstance(known, Sky):
+        sites = {site for pattern in as_names(wanted) for site in _sites(known, pattern, where)}
+        return tuple(known.names[site] for site in sorted(sites))
     by_fold = {fold(name): name for name in known}
     chosen: set[str] = set()
     for pattern in as_names(wanted):
@@ -34,3 +42,26 @@ def select_nodes(known: Sequence[str], wanted: NodeSelector, where: str) -> tupl
             raise ScenarioError(not_found("unknown-site", "node", pattern, known).message, where)
         chosen |= matches
     return tuple(name for name in known if name in chosen)
+
+
+def _sites(sky: Sky, pattern: str, where: str) -> list[int]:
+    """Return the sites that a name or pattern matches, skipping the shells that it cannot match."""
+    prefix = re.split(r"[*?\[]", pattern.casefold())[0]
+    sites: list[int] = []
+    if "*" in pattern or "?" in pattern:
+        candidates = [range(sky.n_satellites, sky.n_sites)]
+        first = 0
+        for shell in sky.shells:
+            name = f"{shell.name}-".casefold()
+            if name.startswith(prefix) or prefix.startswith(name):
+                candidates.append(range(first, first + shell.total))
+            first += shell.total
+        matches = re.compile(translate(pattern.casefold())).match
+        sites = [site for site in chain(*candidates) if matches(sky.names[site].casefold())]
+    else:
+        with suppress(NotFound):
+            sites = [sky.index_of(pattern)]
+    if not sites:
+        error = not_found("unknown-site", "node", pattern, sky.suggested_names())
+        raise ScenarioError(error.message, where)
+    return sites

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import get_args
 
 import msgspec
 
-from meshd.sky import parse_duration
+from meshd.sky import Sky, parse_duration
 from protocols.types import SECOND, Instant
 from sim.engine.random_streams import random_stream
 from sim.scenario.actions import (
@@ -51,7 +51,7 @@ def schedule_of(scenario: Scenario, topology: Topology, seed: int) -> tuple[Sche
     """
     steps: list[ScheduledAction] = []
     for index, job in enumerate(scenario.jobs):
-        resolved = resolve_nodes(job, topology.names, f"jobs[{index}]")
+        resolved = resolve_nodes(job, topology.selectable, f"jobs[{index}]")
         steps.append(ScheduledAction(scenario.start + parse_duration(job.at), resolved))
     for index, flow in enumerate(scenario.packets):
         rng = random_stream(seed, "workload", "packets", index)
@@ -79,7 +79,7 @@ def schedule_of(scenario: Scenario, topology: Topology, seed: int) -> tuple[Sche
     return tuple(sorted(steps, key=lambda step: step.at))
 
 
-def resolve_nodes(action: Action, known: tuple[str, ...], where: str = "") -> Action:
+def resolve_nodes(action: Action, known: Sequence[str] | Sky, where: str = "") -> Action:
     """Return the action with its node names and patterns replaced by exact names from `known`.
 
     Raises:
@@ -103,7 +103,7 @@ def resolve_nodes(action: Action, known: tuple[str, ...], where: str = "") -> Ac
 def _resolve_drawn(action: Action, topology: Topology, seed: int, where: str) -> Action:
     if getattr(action, "nodes", None) == DRAWN_PLANE:
         return msgspec.structs.replace(action, nodes=drawn_plane(topology, seed, f"{where}.nodes"))
-    return resolve_nodes(action, topology.names, where)
+    return resolve_nodes(action, topology.selectable, where)
 
 
 def unsent_warnings(scenario: Scenario) -> Iterator[str]:
@@ -165,7 +165,5 @@ def _resolve_pairs(
     """Return the pairs with each name or pattern replaced by the first node name that it
     matches.
     """
-    return [
-        (select_nodes(topology.names, a, where)[0], select_nodes(topology.names, b, where)[0])
-        for a, b in pairs
-    ]
+    known = topology.selectable
+    return [(select_nodes(known, a, where)[0], select_nodes(known, b, where)[0]) for a, b in pairs]

@@ -119,6 +119,12 @@ class NodeRules(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     asleep: NodeSelector = ()
     """Nodes that stay down until a `start` action in the timeline starts them."""
+    whole: Literal["all", "reached"] | UnsetType = UNSET
+    """The sites of a lattice that the heap driver simulates as whole nodes.
+
+    With `reached`, a site becomes whole only when a packet reaches it or the scenario acts on it.
+    The default is `all` up to 5,000 sites, and `reached` beyond.
+    """
 
 
 class Subset(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -230,6 +236,11 @@ class Scenario(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """Whether mode `full` checks the invariants after every event."""
     epoch_within: str = ""
     """If set, the run starts at a random whole second within this duration after `epoch`."""
+    parameters: dict[str, float] | UnsetType = UNSET
+    """Named numbers for the script, which `--set parameters.NAME=VALUE` changes.
+
+    A script reads them from `mesh.parameters` or `world.options.parameters`.
+    """
 
     @property
     def start(self) -> Instant:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -17,7 +18,7 @@ from meshd.sky.sources import LoadedSky, sky_from_documents
 from protocols.errors import MeshError
 from protocols.types import MINUTE, Duration
 from sim.scenario.errors import ScenarioError
-from sim.scenario.lattice_plan import check_whole_lattice, plan_of_lattice
+from sim.scenario.lattice_plan import has_lattice, is_lazy, plan_of_lattice
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.own_functions import KEYS, function_rules
 from sim.scenario.schema import LinkRules, RosterKind, Scenario, Subset
@@ -46,7 +47,10 @@ class Topology:
     """The nodes of a scenario and the links that are possible between them."""
 
     names: tuple[str, ...]
-    """Names of the nodes that run. Routers treat the plan's other sites as absent."""
+    """Names of the nodes that run. Routers treat the plan's other sites as absent.
+
+    A lazy topology lists only its stations, although all its satellites run too.
+    """
     kinds: tuple[Kind, ...]
     plan: ContactPlan | None
     sky: Sky | None = None
@@ -60,6 +64,16 @@ class Topology:
     warnings: tuple[str, ...] = ()
     lattice: LatticeSpec | None = None
     """The lattice by which the nodes route, if any. `plan` then only drives the simulated links."""
+
+    @property
+    def is_lazy(self) -> bool:
+        """Whether this is a lattice without a plan, whose nodes are created when reached."""
+        return self.lattice is not None and self.plan is None
+
+    @property
+    def selectable(self) -> Sequence[str] | Sky:
+        """The nodes that a scenario may name, as `select_nodes` takes them."""
+        return self.sky if self.is_lazy and self.sky else self.names
 
     def is_site(self, name: str) -> bool:
         """Return whether the contact plan has a satellite or station with this name."""
@@ -78,6 +92,9 @@ def build_topology(scenario: Scenario, folder: Path) -> Topology:
     Raises:
         ScenarioError: If the stations, orbits or link policy are invalid, or the mesh is too large.
     """
+    if scenario.node.whole == "reached" and not has_lattice(scenario):
+        message = 'whole = "reached" needs the link policy lattice: set isl = "lattice" in [link]'
+        raise ScenarioError(message, "node.whole")
     if scenario.members:
         _check_size(scenario, len(scenario.members))
         return _with_routing(_topology_of_members(scenario), scenario.link, folder)
@@ -86,8 +103,10 @@ def build_topology(scenario: Scenario, folder: Path) -> Topology:
     sky = loaded.sky
     policy = _checked_policy(scenario.link, sky, folder)
     lattice = LatticeSpec.of(sky, policy)
-    if lattice is not None:
-        check_whole_lattice(lattice.lattice)
+    if lattice is not None and is_lazy(scenario, lattice.lattice):
+        stations = tuple(station.name for station in sky.stations)
+        grounded = tuple(sky.kinds[sky.n_satellites :])
+        return Topology(stations, grounded, None, sky, policy, folder=folder, lattice=lattice)
     kinds = dict(zip(sky.names, sky.kinds, strict=True))
     satellites = tuple(name for name in sky.names if kinds[name] == "satellite")
     if not scenario.catalog:  # for a catalogue, `_sky` has already applied the subset

@@ -146,7 +146,7 @@ def run_trial(trial: Trial) -> TrialResult:
                 code = "crashed"
                 message = error.message.removeprefix(f"{document.folder}/")
         wall_seconds = time.perf_counter() - began
-        chart = map_data_of(topology, scenario.start)
+        chart = map_data_of(topology, scenario.start, outcome)
     except MeshError as error:
         return TrialResult(code=error.code, message=error.message)
     except Violation as violation:
