@@ -125,6 +125,11 @@ class Capability:
     """Id of the operator that signed the token."""
     _token: Any
 
+    @property
+    def id(self) -> str:
+        """A short form of `name`, by which the usage ledger refers to the capability."""
+        return self.name[:16]
+
     @classmethod
     def read(cls, token: str, operators: tuple[NodeId, ...]) -> Capability:
         """Parse a base64 token and verify that one of the given operators signed it.

@@ -352,11 +352,13 @@ def grant(
         until, tuple(kind or ()), slots, NodeId(client) if client else None
     )
     if narrow is None:
-        token = auth.grant(CertificateAuthority.open(folder_of(operator)).seed(), bounds)
+        authority = CertificateAuthority.open(folder_of(operator))
+        issuer = authority.id
+        token = auth.grant(authority.seed(), bounds)
     else:
         issuer = NodeId(signer) if signer else CertificateAuthority.open(folder_of(operator)).id
         token = auth.attenuate(narrow, issuer, bounds)
-    _print_capability(token, until, json)
+    _print_capability(token, issuer, until, json)
 
 
 def admit(
@@ -384,16 +386,18 @@ def admit(
     from meshd.api import auth
 
     until = _instant(at) + round(hours * HOUR)
-    seed = CertificateAuthority.open(folder_of(operator)).seed()
-    token = auth.grant(seed, auth.CapabilityBounds(until), _RIGHTS[right])
-    _print_capability(token, until, json)
+    authority = CertificateAuthority.open(folder_of(operator))
+    token = auth.grant(authority.seed(), auth.CapabilityBounds(until), _RIGHTS[right])
+    _print_capability(token, authority.id, until, json)
 
 
-def _print_capability(token: str, until: Instant, json: bool) -> None:
+def _print_capability(token: str, issuer: NodeId, until: Instant, json: bool) -> None:
+    from meshd.api.auth import Capability
     from meshd.sky.timescale import format_time
 
     if json:
-        print_json({"capability": token, "until": format_time(until)})
+        name = Capability.read(token, (issuer,)).id
+        print_json({"capability": token, "until": format_time(until), "id": name})
     else:
         print_line(token)
 

@@ -35,6 +35,7 @@ from meshd.daemon.handlers.routes import ForwardingTableCache, RoutesApi
 from meshd.daemon.handlers.scene import SceneApi
 from meshd.daemon.handlers.services import ServicesApi
 from meshd.daemon.handlers.tunnels import TunnelsApi
+from meshd.daemon.handlers.usage import UsageApi
 from meshd.daemon.restart import Restarter
 from meshd.daemon.shutdown import Shutdown
 from meshd.daemon.site_lookup import SiteLookup
@@ -66,6 +67,7 @@ class DaemonApi:
         self.elements = ElementUpdater(context)
         self.letters = LettersApi(context)
         self.jobs = JobsApi(context)
+        self.usage = UsageApi(context)
         self.placement = PlacementApi(context)
         self.applications = Applications(context)
         self.models = ModelsApi(context, self.applications)
@@ -347,6 +349,9 @@ OPERATIONS = (
         "/v1/jobs/{job}/retry",
         "Run the shards of a failed or cancelled job that have no result",
         JobsApi.retry,
+    ),
+    Operation(
+        "GET", "/v1/usage", "Get the ledger of the jobs that this daemon accepted", UsageApi.usage
     ),
     Operation(
         "GET",

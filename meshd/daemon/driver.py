@@ -51,6 +51,7 @@ from meshd.core import (
 )
 from meshd.core.commits import Row, split_commit
 from meshd.core.ports import BlobPort, ClockPort, ExecutorPort, LinkPort, StoreBlocked, StorePort
+from meshd.daemon.accounting import Accounting
 from meshd.node import Node
 from protocols.errors import MeshError
 from protocols.features import STREAM_PORT
@@ -164,6 +165,8 @@ class Driver:
     def __init__(self, node: Node, journal: EventRecorder | None = None) -> None:
         self.node = node
         self.journal = journal
+        self.accounting = Accounting(node.scheduler)
+        """The usage ledger, whose rows are committed together with the node's."""
         self.on_notification: Callable[[Notification], None] = lambda notification: None
         """A callback that gets every notification synchronously and so never misses one."""
         self.on_stream: Callable[[PayloadArrived | PayloadLost], None] = lambda payload: None
@@ -219,6 +222,7 @@ class Driver:
             MeshError: "not-stored" if the store is still blocked after `STORE_TIMEOUT_S`. The
                 changes stay in memory and are committed when the store recovers.
         """
+        self.accounting.on_submit(event)
         self.post(event)
         number = self._posted
         await self.wait_until(lambda: self._taken >= number)
@@ -305,7 +309,9 @@ class Driver:
         self.ports = ports
         async with trio.open_nursery() as nursery:
             self._start_task = nursery.start_soon
-            self._handle(Started(ports.store.load(), ports.blobs.cids(), addresses))
+            rows = self.accounting.ledger.restore(ports.store.load(), ports.clock.now())
+            self._handle(Started(rows, ports.blobs.cids(), addresses))
+            del rows  # Otherwise they would stay in memory for as long as the daemon runs.
             # The sequence numbers reserved for this run must be durable before any is used.
             while self._uncommitted:
                 await self._commit_waiting(ports.store.commit)
@@ -377,7 +383,7 @@ class Driver:
         effects = self.node.handle(event, now)
         if self.journal is not None:
             self.journal.end(effects)
-        self._perform(effects)
+        self._perform([*effects, *self.accounting.rows_for(event, effects)])
 
     # --- effects --------------------------------------------------------------------------------
 

@@ -9,8 +9,10 @@ from meshd.adapters.trust_files import CERTIFICATE, read_trust
 from meshd.api.auth import AccessRequest, Capability, Permission
 from meshd.api.schema import CertificateInfo, OperatorInfo, TrustStatus
 from meshd.config import Config
+from meshd.daemon.accounting import current_submitter
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.planner import PlanSource
+from meshd.jobs.ledger import Submitter
 from meshd.sky.timescale import format_time
 from meshd.trust.certificates import invalid_reason, verify_certificate
 from meshd.trust.policy import TrustPolicy
@@ -95,11 +97,15 @@ def read_capability(context: DaemonContext, token: str) -> Capability:
 def check_api_access(context: DaemonContext, token: str, operation: Permission) -> None:
     """Check that a bearer token permits an operation on the daemon's TCP API.
 
+    Any jobs that the current task goes on to submit are entered in the ledger under this token.
+
     Raises:
         MeshError: If the token is missing, invalid or expired, or does not grant the permission.
     """
     request = AccessRequest(operation, NodeId(""))
-    read_capability(context, token).check(request, 0, context.clock.now())
+    capability = read_capability(context, token)
+    capability.check(request, 0, context.clock.now())
+    current_submitter.set(Submitter("api", capability.id))
 
 
 def trust_status(trust: Trust) -> TrustStatus:

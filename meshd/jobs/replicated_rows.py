@@ -222,6 +222,15 @@ def results_of(rows: Mapping[str, bytes], row: JobRow) -> dict[int, ShardRow]:
     }
 
 
+def result_from(key: str, value: bytes) -> tuple[ShardRow, int, int] | None:
+    """Return a result row with the numbers of its shard and its sink, or None for any other row."""
+    match = _RESULT.fullmatch(key)
+    if match is None:
+        return None
+    sink = key.partition(SHARD_KEY)[0].rstrip("/")
+    return shard_rows.decode(value), int(match[1]), int(sink or 0)
+
+
 def results_in(keys: Iterable[str]) -> list[int]:
     """Return the shard numbers of all result rows among `keys`, regardless of their sink."""
     return [int(key.rpartition("/")[2]) for key in keys if SHARD_KEY in key]

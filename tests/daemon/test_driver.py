@@ -158,7 +158,8 @@ async def test_no_event_is_handled_before_the_first_commit_is_on_disk() -> None:
         assert (driver.handled, stub.commits) == (1, [])
         stub.gate.set()
         await until(lambda: driver.handled > 1)
-        assert stub.commits[0] == [("sequence", b"1000")]
+        sequence, ledger_head = stub.commits[0]
+        assert (sequence, ledger_head[0]) == (("sequence", b"1000"), "usage/head")
         nursery.cancel_scope.cancel()
 
 

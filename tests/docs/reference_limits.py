@@ -128,6 +128,7 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("failures of one shard before its job fails", "meshd.jobs:FAILURES_MAX"),
         Limit("standard error retained for one job", "meshd.jobs:LOG_CHARS_MAX", "characters"),
         Limit("results that one node stores", "meshd.jobs:RESULTS_MAX", "", "sink-full"),
+        Limit("ended jobs in a daemon's usage ledger", "meshd.jobs:LEDGER_ENTRIES_MAX"),
         Limit("services on one daemon", "meshd.jobs:SERVICES_MAX", "", "services-full"),
         Limit(
             "files that one process of a command has open",

@@ -11,10 +11,12 @@ import msgspec
 from meshd.adapters.libp2p.client_requests import ClientIdentity
 from meshd.api.auth import AccessRequest, Capability
 from meshd.api.job_schema import JobSummary, ResultRequest, SubmitJobRequest
+from meshd.daemon.accounting import current_submitter
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.daemon.handlers.jobs import JobsApi
 from meshd.daemon.security import read_capability
+from meshd.jobs.ledger import Submitter
 from meshd.jobs.states import JobStatus, Phase
 from protocols import cid as cids
 from protocols.blob import Chunk
@@ -91,6 +93,7 @@ class ClientsApi:
         access = AccessRequest("submit", caller.peer, spec.kind)
         capability = self._check(access, caller, spec, JobId(job))
         request = SubmitJobRequest(spec=msgspec.to_builtins(spec), id=job or None)
+        current_submitter.set(Submitter(caller.peer, capability.id if capability else ""))
         submitted = await self._jobs.submit(request)
         if capability is not None and not submitted.existing:
             self._granted[JobId(submitted.job)] = capability.name

@@ -1,0 +1,139 @@
+"""The `meshd usage` command, which prints a daemon's ledger of the jobs that it accepted."""
+
+from __future__ import annotations
+
+import csv
+import io
+from typing import Annotated, Any, TypeAlias
+
+import typer
+
+from meshd.adapters.terminal import print_bytes, print_json, print_line, print_status, print_warning
+from meshd.cli.output import (
+    Home,
+    Json,
+    format_bytes,
+    format_count,
+    format_energy,
+    print_fields,
+    print_table,
+)
+from meshd.client.connection import Client
+from meshd.escaping import for_sheet
+from protocols.errors import InputError
+
+COLUMNS = (
+    *("daemon", "daemon_name", "job", "attempt", "name", "work", "kind", "submitter", "capability"),
+    *("region", "accepted_at", "ended_at", "status", "shards", "receipts", "slot_seconds"),
+    *("energy_j", "battery_wh", "byte_hops", "complete"),
+)
+"""Column headings of `meshd usage --csv`, which are keys of `--json` too."""
+
+Since: TypeAlias = Annotated[
+    str | None,
+    typer.Option(
+        "--since",
+        help="Start of the period: a duration before now such as 24h or 30d, a date, or a time "
+        "such as 2026-06-28T12:00:00Z. Default: the start of the ledger.",
+    ),
+]
+Until: TypeAlias = Annotated[
+    str | None,
+    typer.Option("--until", help="End of the period, in the same forms. Default: now."),
+]
+Csv: TypeAlias = Annotated[
+    bool,
+    typer.Option(
+        "--csv", help="Print CSV with one row per job. What it covers is printed on stderr."
+    ),
+]
+
+
+def usage(
+    since: Since = None,
+    until: Until = None,
+    home: Home = None,
+    json: Json = False,
+    csv: Csv = False,
+) -> None:
+    """Show who submitted jobs here, and what they used.
+
+    The daemon keeps a lasting ledger of the jobs that it accepted, including the workers of
+    executors. Each entry has the submitter, the requested region and the sums of the job's
+    receipts: slot-seconds, energy and bytes carried. A job belongs to the period in which it was
+    accepted. Dates are in UTC, on the daemon's clock.
+
+    Example: meshd usage --since 24h
+
+    Example: meshd usage --since 2026-06-01 --until 2026-07-01 --csv > june.csv
+    """
+    if csv and json:
+        raise InputError("usage", "--csv and --json cannot be combined")
+    report = Client(home).get("/v1/usage", {"since": since, "until": until})
+    if json:
+        print_json(report)
+    elif csv:
+        print_bytes(as_csv(report))
+        print_status(*(f"{name}: {value}" for name, value in _scope(report)))
+    else:
+        _print_report(report)
+    for warning in report["warnings"]:
+        print_warning(warning)
+
+
+def as_csv(report: dict[str, Any]) -> bytes:
+    """Format a usage report as CSV with one row per entry.
+
+    All text is quoted, so that a spreadsheet that splits at semicolons keeps it in one cell.
+    """
+    text = io.StringIO()
+    text.write(",".join(COLUMNS) + "\n")
+    writer = csv.writer(text, lineterminator="\n", quoting=csv.QUOTE_NONNUMERIC)
+    for job in report["jobs"]:
+        cells = (job[column] if column in job else report[column] for column in COLUMNS)
+        writer.writerow(for_sheet(cell) if isinstance(cell, str) else cell for cell in cells)
+    return text.getvalue().encode()
+
+
+def _scope(report: dict[str, Any]) -> list[tuple[str, object]]:
+    """Return the daemon, the period and the kinds of work that a report covers, with labels."""
+    return [
+        ("daemon", f"{report['daemon_name']} ({report['daemon']})"),
+        ("period", f"jobs accepted from {report['since']} until {report['until']}"),
+        ("covers", "; ".join(report["covers"])),
+        ("excludes", "; ".join(report["excludes"])),
+    ]
+
+
+def _print_report(report: dict[str, Any]) -> None:
+    totals = report["totals"]
+    energy = totals["energy_j"]
+    sums = (
+        format_count(totals["jobs"], "job"),
+        format_count(totals["receipts"], "receipt"),
+        f"{totals['slot_seconds']:,.3f} slot-seconds",
+        "energy not measured" if energy is None else format_energy(energy),
+        f"{format_bytes(totals['byte_hops'])} x hops carried",
+    )
+    print_fields([*_scope(report), ("total", ", ".join(sums))])
+    print_line("")
+    print_table(
+        ("ACCEPTED", "JOB", "NAME", "SUBMITTER", "REGION", "STATUS", "SLOT-S", "ENERGY", "CARRIED"),
+        [_row(job) for job in report["jobs"]],
+        "this daemon's ledger has no job in this period",
+        spare=("NAME",),
+    )
+
+
+def _row(job: dict[str, Any]) -> tuple[object, ...]:
+    return (
+        job["accepted_at"].partition(".")[0] + "Z",
+        job["job"] + (f" (attempt {job['attempt']})" if job["attempt"] > 1 else ""),
+        job["name"],
+        f"api {job['capability']}" if job["submitter"] == "api" else job["submitter"],
+        job["region"],
+        job["status"] + ("" if job["complete"] else " (incomplete)"),
+        f"{job['slot_seconds']:.3f}",
+        format_energy(job["energy_j"]),
+        format_bytes(job["byte_hops"]),
+    )

@@ -1,0 +1,36 @@
+"""Connects the usage ledger to a daemon's driver, and tells it who submitted each job."""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+
+from meshd.core import Effect, Event, JobRetried, JobSubmitted, Persist
+from meshd.jobs.ledger import Submitter, UsageLedger
+from meshd.jobs.scheduler import Scheduler
+
+OWNER = Submitter()
+"""The submitter of the jobs that arrive on the control socket or from the dashboard."""
+
+current_submitter: ContextVar[Submitter] = ContextVar("current_submitter", default=OWNER)
+"""The party whose request the current task serves. It is set where a request is authorised.
+
+Tasks that the request starts inherit it, such as the one that submits an executor's workers.
+"""
+
+
+class Accounting:
+    """The usage ledger of one daemon, and the submitters of the jobs in the driver's inbox."""
+
+    def __init__(self, scheduler: Scheduler) -> None:
+        self.ledger = UsageLedger(scheduler)
+        self._submitters: dict[int, Submitter] = {}
+        """The submitter of each waiting event by its identity, since two events may be equal."""
+
+    def on_submit(self, event: Event) -> None:
+        """Remember on whose behalf the current task posts an event, if that may start a job."""
+        if isinstance(event, JobSubmitted | JobRetried):
+            self._submitters[id(event)] = current_submitter.get()
+
+    def rows_for(self, event: Event, effects: list[Effect]) -> list[Persist]:
+        """Return the ledger's rows that must be committed with the effects of an event."""
+        return self.ledger.observe(event, effects, self._submitters.pop(id(event), OWNER))

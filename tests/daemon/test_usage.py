@@ -1,0 +1,63 @@
+"""Tests that a daemon's usage report agrees with its jobs' receipts, and says what it covers."""
+
+from __future__ import annotations
+
+import csv
+import io
+
+import msgspec
+import pytest
+
+from meshd.api.job_schema import SubmitJobRequest
+from meshd.api.usage_schema import UsageRequest
+from meshd.cli.usage import as_csv
+from meshd.config import Config
+from meshd.daemon.daemon import Daemon
+from meshd.jobs import ledger
+from protocols.errors import InputError
+from tests.daemon.conftest import DaemonGroup, until
+
+pytestmark = pytest.mark.long
+
+NAME = '=HYPERLINK("x"),;\r=1 é'
+"""A job name that a spreadsheet would evaluate or split if it were not escaped."""
+
+
+async def run_job(daemon: Daemon, job: str) -> None:
+    spec = {"name": NAME, "kind": "command", "shards": [{"command": ["echo", job]}] * 2}
+    await daemon.api.jobs.submit(SubmitJobRequest(spec, job))
+    await until(lambda: daemon.api.jobs.get(job).status == "completed")
+
+
+async def test_the_report_survives_a_crash_and_admits_dropped_entries(
+    group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(ledger, "LEDGER_ENTRIES_MAX", 2)
+    config = Config(name="a", allow_command=True)
+    a = await group.up("a", config)
+    await run_job(a, "one")
+    await run_job(a, "two")
+    receipt = a.api.jobs.receipt("two")
+    await group.kill("a")
+    a = await group.up("a", config)
+    await run_job(a, "three")
+    report = await a.api.usage.usage(UsageRequest())
+    two, three = report.jobs
+    assert (two.job, two.submitter, two.receipts, three.job) == ("two", "local", 2, "three")
+    assert two.slot_seconds == pytest.approx(receipt.wall_ms / 1e3, abs=1e-5)
+    assert (report.daemon_name, report.dropped, report.totals.receipts) == ("a", 1, 4)
+    assert ["has dropped 1" in warning for warning in report.warnings] == [True]
+
+    later = await a.api.usage.usage(UsageRequest(three.accepted_at))
+    assert (later.jobs, later.warnings) == ([three], [])
+    earlier = await a.api.usage.usage(UsageRequest("99999d", three.accepted_at))
+    assert earlier.jobs == [two]
+    assert "the ledger began at" in earlier.warnings[0]
+    for since in ("", "yesterday", "+1h", "9999-01-01", "2026-02-30", "5"):
+        with pytest.raises(InputError, match=r"is not a time|period is empty"):
+            await a.api.usage.usage(UsageRequest(since))
+
+    text = as_csv(msgspec.to_builtins(report)).decode()
+    rows = list(csv.DictReader(io.StringIO(text, newline="")))
+    assert [(row["daemon"], row["name"]) for row in rows] == [(report.daemon, f"'{NAME}")] * 2
+    assert float(rows[0]["slot_seconds"]) == two.slot_seconds
