@@ -7,6 +7,7 @@ bound to a client's id.
 
 from __future__ import annotations
 
+import hashlib
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from typing import Any, Literal, TypeAlias
@@ -15,6 +16,7 @@ import biscuit_auth
 
 from meshd.adapters.address import public_key_of
 from protocols.errors import InputError, MeshError
+from protocols.jobspec import PlacementSpec, RegionSpec
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId
 
 Permission: TypeAlias = Literal["submit", "put", "read", "manage", "infer"]
@@ -40,6 +42,9 @@ FACTS_MAX = 256
 
 ITERATIONS_MAX = 32
 """Maximum number of Datalog iterations that evaluating a capability may take."""
+
+_SUNLIT_SHAPE = "(outside the Earth's shadow)"
+"""The text by which a capability refers to the region `sunlit`."""
 
 biscuits: Any = biscuit_auth
 """The `biscuit_auth` module, typed as `Any` because its stubs describe a different version."""
@@ -73,6 +78,8 @@ class CapabilityBounds:
     """Maximum number of unfinished shards across all jobs submitted with the capability."""
     client: NodeId | None = None
     """Peer id of the only client that may use the capability."""
+    regions: tuple[tuple[str, RegionSpec], ...] = ()
+    """The regions, each with its name, of which a job must ask for one with no larger radius."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +92,8 @@ class AccessRequest:
     """The client's libp2p peer id; empty over HTTP, where clients are anonymous."""
     kind: str = ""
     """The kind of the job being submitted; empty for other operations."""
+    placement: PlacementSpec | None = None
+    """The placement constraints of the job being submitted; None for other operations."""
 
 
 def grant(seed: bytes, bounds: CapabilityBounds, operations: tuple[Permission, ...] = WORK) -> str:
@@ -165,7 +174,7 @@ class Capability:
         """
         code = (
             "operation({operation}); client({client}); kind({kind}); shards({shards}); time({now});"
-            "allow if operation($o), right($o);"
+            "checks_regions(true); allow if operation($o), right($o);"
         )
         parameters = {
             "operation": request.operation,
@@ -176,6 +185,9 @@ class Capability:
         }
         try:
             builder = biscuits.AuthorizerBuilder(code, parameters)
+            for shape, radius_m in _regions_of(request.placement):
+                region = {"shape": shape, "radius_m": radius_m}
+                builder.add_code("region({shape}, {radius_m});", region)
             limits = builder.limits()
             limits.max_time = timedelta(seconds=TIME_MAX_NS / SECOND)
             limits.max_facts = FACTS_MAX
@@ -184,6 +196,8 @@ class Capability:
             builder.build(self._token).authorize()
         except _FAULTS as error:
             message = f"the capability does not allow this: {error}"
+            if "checks_regions" in message:
+                message += "; a job must ask for one of these regions, with no larger radius"
             raise MeshError("capability-refused", message) from None
 
 
@@ -194,7 +208,8 @@ def _public(operator: NodeId) -> Any:
 def _checks(bounds: CapabilityBounds) -> tuple[str, dict[str, Any]]:
     """Translate restrictions into Datalog checks and their parameters.
 
-    Blob uploads are exempt from the restrictions on job kinds and slots.
+    Blob uploads are exempt from the restrictions on job kinds, slots and regions. A check fails if
+    the daemon does not supply its facts, so a release that predates it refuses the token.
     """
     code = ""
     parameters = dict[str, Any]()
@@ -210,7 +225,41 @@ def _checks(bounds: CapabilityBounds) -> tuple[str, dict[str, Any]]:
     if bounds.client is not None:
         code += "check if client({client});"
         parameters["client"] = str(bounds.client)
+    if bounds.regions:
+        code += 'check if checks_regions(true), operation("put")'
+        for number, (name, region) in enumerate(bounds.regions):
+            # The name is there for people who read the token or a refusal.
+            code += f" or region($shape, $radius_m), {{region{number}}}.ends_with($shape), "
+            code += f"$radius_m <= {{radius{number}}}"
+            shape, radius_m = _shape_of(region)
+            parameters |= {f"region{number}": f"{name} {shape}", f"radius{number}": radius_m}
+        code += ";"
     return code, parameters
+
+
+def _regions_of(placement: PlacementSpec | None) -> list[tuple[str, int]]:
+    """Return the shape and radius of each fixed region to which a job is confined."""
+    if placement is None:
+        return []
+    regions = [(_SUNLIT_SHAPE, 0)] if placement.sunlit else []
+    region = placement.region
+    if region is not None and not region.sky and not region.speed_km_h:
+        regions.append(_shape_of(region))
+    return regions
+
+
+def _shape_of(region: RegionSpec) -> tuple[str, int]:
+    """Return a text that identifies a fixed region's outline or centre, and its radius in metres.
+
+    The name of an area is left out, because a client can give any name to any outline.
+    """
+    radius_m = round(region.radius_km * 1_000)
+    if not region.area:
+        return f"(around {region.latitude_deg:.5f},{region.longitude_deg % 360:.5f})", radius_m
+    if region.area.sunlit:
+        return _SUNLIT_SHAPE, 0
+    digest = hashlib.blake2b(region.area.outline.encode(), digest_size=16).hexdigest()
+    return f"(outline {digest})", radius_m
 
 
 def _date(at: Instant) -> datetime:

@@ -22,6 +22,7 @@ from meshd.cli.output import Home, Json, print_fields, print_table, split_names,
 from meshd.client.connection import Client
 from protocols.bounds import RECORDS_MAX
 from protocols.errors import InputError, MeshError
+from protocols.jobspec import RegionSpec
 from protocols.types import HOUR, MINUTE, Duration, Instant, NodeId
 
 FOLDER_VARIABLE = "MESHD_OPERATOR"
@@ -32,6 +33,9 @@ BACKDATE_NS = 5 * MINUTE
 
 ID_BYTES_MAX = 1 << 16
 """Maximum number of bytes of standard input in which a node's id is looked for."""
+
+GRANT_REGIONS_MAX = 16
+"""Maximum number of regions in one grant, which keeps the token short enough for a request."""
 
 Right: TypeAlias = Literal["read", "manage", "infer"]
 _RIGHTS: dict[Right, tuple[Right, ...]] = {
@@ -101,6 +105,21 @@ Slots: TypeAlias = Annotated[
         min=1,
         help="Maximum number of shards that the holder may have running at once. Default: no "
         "limit.",
+    ),
+]
+Regions: TypeAlias = Annotated[
+    list[str] | None,
+    typer.Option(
+        "--region",
+        help="Allow only jobs that ask for this region: a continent, ocean, country or city, "
+        "sunlit, LAT,LON or a GeoJSON file. Can be repeated. Default: anywhere.",
+    ),
+]
+RadiusMax: TypeAlias = Annotated[
+    float | None,
+    typer.Option(
+        "--radius-km",
+        help="Largest radius around a --region that a job may ask for, in km. Default: 1000.",
     ),
 ]
 ClientId: TypeAlias = Annotated[
@@ -328,6 +347,8 @@ def grant(
     hours: Hours = 24.0,
     kind: Kinds = None,
     slots: Slots = None,
+    region: Regions = None,
+    radius_km: RadiusMax = None,
     client: ClientId = None,
     narrow: Narrow = None,
     signer: Signer = None,
@@ -341,6 +362,8 @@ def grant(
     --client binds it to one client.
 
     Example: meshd operator grant --operator acme --kind onnx --slots 8 --hours 2
+
+    Example: meshd operator grant --operator acme --region europe --region sunlit
     """
     from meshd.adapters.certificate_authority import CertificateAuthority
     from meshd.api import auth
@@ -348,8 +371,9 @@ def grant(
     until = _instant(at) + round(hours * HOUR)
     if client:
         client = parse_node_id(client)
+    regions = _granted_regions(region or [], radius_km)
     bounds = auth.CapabilityBounds(
-        until, tuple(kind or ()), slots, NodeId(client) if client else None
+        until, tuple(kind or ()), slots, NodeId(client) if client else None, regions
     )
     if narrow is None:
         authority = CertificateAuthority.open(folder_of(operator))
@@ -359,6 +383,36 @@ def grant(
         issuer = NodeId(signer) if signer else CertificateAuthority.open(folder_of(operator)).id
         token = auth.attenuate(narrow, issuer, bounds)
     _print_capability(token, issuer, until, json)
+
+
+def _granted_regions(
+    places: list[str], radius_km: float | None
+) -> tuple[tuple[str, RegionSpec], ...]:
+    """Resolve the values of `--region`, and return each region with its name.
+
+    Raises:
+        MeshError: "usage" for too many regions or a radius without one, or an error of
+            `find_region` or `read_outline`.
+    """
+    if not places:
+        if radius_km is not None:
+            raise InputError("usage", "--radius-km needs --region")
+        return ()
+    if len(places) > GRANT_REGIONS_MAX:
+        message = f"a grant has at most {GRANT_REGIONS_MAX} regions; issue several grants"
+        raise InputError("usage", message)
+    from meshd.adapters.region_files import read_outline
+    from meshd.names import fold
+    from meshd.sky.regions import RADIUS_KM, SUNLIT, find_region
+
+    regions = []
+    for place in places:
+        # Sunlight has no radius, so one that is given applies to the other regions.
+        has_no_radius = fold(place) == SUNLIT and len(places) > 1
+        radius = RADIUS_KM if radius_km is None or has_no_radius else radius_km
+        name, outline = read_outline(place, radius)
+        regions.append((fold(name)[:32], find_region(name, radius, outline)))
+    return tuple(regions)
 
 
 def admit(

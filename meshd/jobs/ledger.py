@@ -23,8 +23,10 @@ from meshd.jobs.replicated_rows import result_from
 from meshd.jobs.replicator import GUARD_ROW
 from meshd.jobs.scheduler import Scheduler
 from meshd.jobs.states import JOB_ROW, JobStatus, JobView, Phase, ShardRow
+from meshd.sky.cities import CITIES
+from meshd.sky.regions import RADIUS_KM, SUNLIT, kind_of
 from protocols.errors import UNREADABLE
-from protocols.jobspec import PlacementSpec
+from protocols.jobspec import PlacementSpec, RegionSpec
 from protocols.receipt import read_receipt
 from protocols.types import Duration, Instant, JobId
 
@@ -333,7 +335,7 @@ def _new_entry(view: JobView, submitter: Submitter) -> LedgerEntry:
         job=first_id(view),
         attempt=attempt_number(view),
         name=spec.name,
-        kind="+".join(dict.fromkeys(work.kind for work in (spec, *spec.stages))),
+        kind="+".join(dict.fromkeys([spec.kind, *(stage.kind for stage in spec.stages)])),
         is_worker=bool(spec.piped),
         submitter=submitter.name,
         capability=submitter.capability,
@@ -345,8 +347,23 @@ def _new_entry(view: JobView, submitter: Submitter) -> LedgerEntry:
 
 def _requested_region(placement: PlacementSpec) -> str:
     """Describe the region that a job asked for, or return "" if it may run anywhere."""
-    parts = []
-    if (region := placement.region) is not None:
-        centre = f"{region.latitude_deg:g},{region.longitude_deg:g}{' in the sky' * region.sky}"
-        parts.append(f"{region.radius_km:g} km around {centre}")
-    return " and ".join([*parts, *["sunlit"] * placement.sunlit])
+    parts = [] if placement.region is None else [_region_name(placement.region)]
+    if placement.sunlit and SUNLIT not in parts:
+        parts.append(SUNLIT)
+    return " and ".join(parts)
+
+
+def _region_name(region: RegionSpec) -> str:
+    """Name a region by its shape, so that a job's own outline cannot pass for a built-in one."""
+    point = (region.latitude_deg, region.longitude_deg)
+    name = f"{region.latitude_deg:g},{region.longitude_deg:g}"
+    if region.area:
+        name = region.area.name
+        name = {"sunlit": SUNLIT, "geojson": f"{name} (own outline)"}.get(
+            kind_of(name, region), name
+        )
+    elif region.sky or region.speed_km_h:
+        name += " (in the sky)" if region.sky else " (moving)"
+    else:
+        name = next((city[0] for city in CITIES if tuple(city[-2:]) == point), name)
+    return name if region.radius_km == RADIUS_KM else f"{name} within {region.radius_km:g} km"

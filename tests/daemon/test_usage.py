@@ -7,15 +7,22 @@ import io
 
 import msgspec
 import pytest
+from msgspec.structs import replace
 
+from meshd.api.auth import Capability, CapabilityBounds, grant
 from meshd.api.job_schema import SubmitJobRequest
 from meshd.api.usage_schema import UsageRequest
 from meshd.cli.usage import as_csv
 from meshd.config import Config
 from meshd.daemon.daemon import Daemon
 from meshd.jobs import ledger
+from meshd.sky.regions import find_region
+from protocols.client import Permit, Submit
 from protocols.errors import InputError
+from protocols.jobspec import JobSpec, PlacementSpec, ShardSpec
 from tests.daemon.conftest import DaemonGroup, until
+from tests.daemon.test_clients import ask
+from tests.daemon.test_operators import fast_group, member, operator  # noqa: F401
 
 pytestmark = pytest.mark.long
 
@@ -61,3 +68,23 @@ async def test_the_report_survives_a_crash_and_admits_dropped_entries(
     rows = list(csv.DictReader(io.StringIO(text, newline="")))
     assert [(row["daemon"], row["name"]) for row in rows] == [(report.daemon, f"'{NAME}")] * 2
     assert float(rows[0]["slot_seconds"]) == two.slot_seconds
+
+
+async def test_a_client_is_held_to_its_regions_and_entered_with_its_capability(
+    fast_group: DaemonGroup,  # noqa: F811
+) -> None:
+    acme = operator(fast_group, "acme")
+    a = await member(fast_group, "a", acme, accept_jobs="yes", allow_command=True)
+    spec = JobSpec("j", "command", (ShardSpec(command=("true",)),))
+    regional = grant(acme.seed(), CapabilityBounds(regions=(("europe", find_region("europe")),)))
+    assert (await ask(a, Permit(regional), Submit("one", spec))).code == "capability-refused"
+    in_europe = replace(spec, placement=PlacementSpec(region=find_region("europe")))
+    # The capability allows this job, but a daemon without orbits cannot keep it in its region.
+    assert (await ask(a, Permit(regional), Submit("one", in_europe))).code == "no-candidates"
+    token = grant(acme.seed(), CapabilityBounds())
+    await ask(a, Permit(token), Submit("one", spec))
+    await run_job(a, "two")
+    one, two = (await a.api.usage.usage(UsageRequest())).jobs
+    assert one.submitter.startswith("12D3KooW")
+    assert one.capability == Capability.read(token, (acme.id,)).id
+    assert (two.submitter, two.capability) == ("local", None)

@@ -33,7 +33,12 @@ WAYS = {
     },
     r"rich\.(progress|table)": {},  # use ProgressLine, and the tables of meshd/cli/output.py
     r"csv\.(writer|DictWriter)|to_csv": dict.fromkeys(
-        ("sim/report/csv_tables.py", "meshd/cli/array_formats.py", "meshd/cli/route_csv.py"),
+        (
+            "sim/report/csv_tables.py",
+            "meshd/cli/array_formats.py",
+            "meshd/cli/route_csv.py",
+            "meshd/cli/usage.py",
+        ),
         "for_sheet",
     ),
     r"<\?xml version|saxutils|&amp;": {"meshd/interchange/graph_files.py": "for_xml"},

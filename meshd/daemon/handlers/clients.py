@@ -90,7 +90,7 @@ class ClientsApi:
         return Kept(cid, size)
 
     async def _submit(self, job: str, spec: JobSpec, caller: ClientIdentity) -> State:
-        access = AccessRequest("submit", caller.peer, spec.kind)
+        access = AccessRequest("submit", caller.peer, spec.kind, spec.placement)
         capability = self._check(access, caller, spec, JobId(job))
         request = SubmitJobRequest(spec=msgspec.to_builtins(spec), id=job or None)
         current_submitter.set(Submitter(caller.peer, capability.id if capability else ""))
