@@ -3,7 +3,7 @@
 `Node` passes each event to the machines that subscribe to its type, delivers the signals that they
 emit to other machines, and returns the remaining effects to the driver.
 
-To add a machine, create it in `Node.__init__`, list it in `_machines`, and subscribe it to its
+To add a machine, create it in `Node.__init__`, list it in `_all_machines`, and subscribe it to its
 events in one of the methods that `Node._table` combines.
 """
 
@@ -61,6 +61,7 @@ from meshd.core import (
     Publish,
     RecordsLoaded,
     ReportJob,
+    RollCallModelled,
     RosterLoaded,
     RoutesChanged,
     ServiceEnded,
@@ -77,6 +78,7 @@ from meshd.core import (
     TimerFired,
     TrustRevoked,
     VerdictChanged,
+    ZonesWanted,
 )
 from meshd.core.commits import worker_orders_first
 from meshd.core.refusals import Refusals
@@ -100,15 +102,22 @@ from meshd.routing.router import Router
 from meshd.stored_rows import check_rows
 from meshd.trust.policy import TrustPolicy
 from meshd.trust.trust import Trust
+from meshd.zones.layout import layout_of
+from meshd.zones.roll_call import RollCalls
 from protocols.bounds import ADDRESSES_MAX
+from protocols.children import CHILD_PORT
 from protocols.features import DRAINED, MODEL, NODE_FEATURES
 from protocols.forward import Accepted, Authenticator, ExtendedPacket, Packet, Refused, RoutedPacket
 from protocols.gossip import Ask, Digest, Have, Listing, Records
 from protocols.link import Instance
 from protocols.record import Presence, Signer, Verifier
 from protocols.types import Duration, Instant, NodeId
+from protocols.zones import ZONE_PORT
 
-RESERVED_PORTS = ("job", "guard", "blob", "letter", "parcel", "ping", "report")
+RESERVED_PORTS = (
+    *("job", "guard", "blob", "letter", "parcel", "ping", "report"),
+    *(ZONE_PORT, CHILD_PORT),
+)
 """The ports that the node's own machines use. Payloads for any other port go to applications."""
 
 _CHANGE_PRESENCE = (Started, AddressesChanged, SkyRulesChanged, ModelsChanged, DrainChanged)
@@ -152,6 +161,8 @@ class NodeConfig:
     """The names of the optional protocol features that the node advertises."""
     lattice: LatticeSpec | None = None
     """The lattice that the node is in, or None if it routes by contact plans."""
+    roll_calls: bool = True
+    """Whether a node in a lattice starts roll calls. A simulator that models them says False."""
 
     def presence(self, addresses: tuple[str, ...]) -> Presence:
         """Return the presence statement, by which the node describes itself to the mesh."""
@@ -215,9 +226,24 @@ class Node:
         self.blobs = Blobs(me, self.router, revision)
         self.letters = Letters(me, self.router, revision)
         receipts = ReceiptSigner(me, signer, verifier, self.blobs.pins.take_byte_hops)
-        self.scheduler = Scheduler(self.router, config.work, self.trust, receipts, rng, revision)
+        self.roll_calls = self._new_roll_calls(rng)
+        zones = self.roll_calls.directory if self.roll_calls else None
+        self.scheduler: Scheduler = Scheduler(
+            self.router, config.work, self.trust, receipts, rng, revision, zones
+        )
         self.services = Services(me, self.router, self.scheduler)
-        self._machines: tuple[Machine, ...] = (
+        self._machines = self._all_machines()
+        self._subscribers = self._table(Echo())
+        self._deadlines: dict[Machine, Instant | None] = dict.fromkeys(self._machines)
+        self._earliest: Instant | None = None
+        self._touched: dict[Machine, None] = dict.fromkeys(self._machines)
+        """The machines that have handled an event since their deadline was last read."""
+        self._commits = False
+        """Whether the event being handled has produced a `Persist` effect so far."""
+
+    def _all_machines(self) -> tuple[Machine, ...]:
+        """Return the machines that have timers, in the order in which those fire."""
+        return (
             self.trust,
             self.router,
             self.membership,
@@ -229,14 +255,21 @@ class Node:
             self.letters,
             self.scheduler,
             self.services,
+            *([self.roll_calls] if self.roll_calls else []),
         )
-        self._subscribers = self._table(Echo())
-        self._deadlines: dict[Machine, Instant | None] = dict.fromkeys(self._machines)
-        self._earliest: Instant | None = None
-        self._touched: dict[Machine, None] = dict.fromkeys(self._machines)
-        """The machines that have handled an event since their deadline was last read."""
-        self._commits = False
-        """Whether the event being handled has produced a `Persist` effect so far."""
+
+    def _new_roll_calls(self, rng: Random) -> RollCalls | None:
+        config = self.config
+        if config.lattice is None:
+            return None
+        return RollCalls(
+            config.node,
+            self.router,
+            layout_of(config.lattice.shells),
+            lambda now: self.scheduler.runner.current_load(now),
+            rng,
+            is_active=config.roll_calls,
+        )
 
     def _new_router(self, signer: Signer, verifier: Verifier) -> Router:
         config = self.config
@@ -250,13 +283,16 @@ class Node:
 
         The order matters: the router must see an event before the machines that query it.
         """
-        return (
+        table = (
             self._lifecycle_subscribers()
             | self._link_subscribers()
             | self._gossip_subscribers()
             | self._transport_subscribers(echo)
             | self._work_subscribers()
         )
+        for kind in (Started, LinkReady, LinkLost, PayloadArrived, ZonesWanted, RollCallModelled):
+            table[kind] = (*table.get(kind, ()), *([self.roll_calls] if self.roll_calls else []))
+        return table
 
     def _lifecycle_subscribers(self) -> _Subscribers:
         """Return the subscribers to the events that start, configure and stop the node."""

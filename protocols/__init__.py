@@ -14,6 +14,8 @@ docs/reference/protocol.md.
 | packet port "guard"        | AppendRows, AppendReply, RequestVote, VoteReply, MemberRemoved, |
 |                            | CheckpointAvailable                                             |
 | packet port "letter"       | Letter, Receipt                                                 |
+| packet port "lattice.zone" | RollCall, RollReport, PagesWanted, Pages, TalliesWanted, Tallies|
+| port "lattice.child"       | StartChild, PollChild, EndChild, ChildReport                    |
 | packet port "report"       | Undelivered                                                     |
 | packet port "parcel"       | Parcel, which batches payloads for several ports                |
 | packet port "ping"         | Any payload, which is echoed unchanged on port "pong"           |
@@ -36,6 +38,7 @@ import msgspec
 from protocols.appended import shortened
 from protocols.blob import BlobMessage
 from protocols.bounds import PACKET_TAIL_BYTES_MAX, ROUTED_HEADER_BYTES_MAX
+from protocols.children import ChildMessage
 from protocols.client import BlobStreamMessage, JobStreamMessage
 from protocols.errors import MALFORMED, BrokenProtocol, ProtocolError
 from protocols.forward import (
@@ -52,6 +55,7 @@ from protocols.guard import GuardMessage
 from protocols.job import JobMessage
 from protocols.letter import LetterMessage
 from protocols.link import Bye, Heartbeat, Hello, Instance
+from protocols.zones import ZoneMessage
 
 LinkMessage: TypeAlias = (
     Hello
@@ -173,6 +177,12 @@ BLOB: Codec[BlobMessage] = Codec(BlobMessage)
 
 LETTER: Codec[LetterMessage] = Codec(LetterMessage)
 """The codec for payloads on packet port "letter": letters and their receipts."""
+
+ZONE: Codec[ZoneMessage] = Codec(ZoneMessage)
+"""The codec for payloads on packet port "lattice.zone": roll calls and what they find."""
+
+CHILD: Codec[ChildMessage] = Codec(ChildMessage)
+"""The codec for payloads on packet port "lattice.child", which start and poll child jobs."""
 
 REPORT: Codec[Undelivered] = Codec(Undelivered)
 """The codec for payloads on packet port "report", which report undeliverable packets."""

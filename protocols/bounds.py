@@ -135,7 +135,10 @@ CAPABILITY_CHARS_MAX = 8_192
 """Maximum length of a client's capability token, in characters."""
 
 SHARDS_MAX = 10_000
-"""Maximum number of shards in one job, including the copies that verify results."""
+"""Maximum number of shards in a job that is not split, including the copies that verify results."""
+
+SPLIT_SHARDS_MAX = 100_000
+"""Maximum number of shards in a job that is split into child jobs, which needs a lattice."""
 
 SLOTS_MAX = 65_536
 """Maximum number of slots, running shards or queued shards that a load beacon may report."""
@@ -176,6 +179,9 @@ ROW_BYTES_MAX = 65_536
 PARTS_MAX = 64
 """Maximum number of `AppendRows` messages into which one replicated state may be split."""
 
+SPLIT_PARTS_MAX = 384
+"""Maximum number of those messages for a job with more than `SHARDS_MAX` shards."""
+
 STDERR_CHARACTERS_MAX = 4_096
 """Maximum number of characters of a shard's log output in one `LogOutput` message."""
 
@@ -209,5 +215,5 @@ Epoch: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 41)]
 
 Its high bits hold the Raft term of the job's leader.
 """
-ShardIndex: TypeAlias = Annotated[int, Meta(ge=0, lt=SHARDS_MAX)]
+ShardIndex: TypeAlias = Annotated[int, Meta(ge=0, lt=SPLIT_SHARDS_MAX)]
 """The position of a shard within its job, counted from 0."""

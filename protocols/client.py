@@ -22,7 +22,7 @@ from protocols.bounds import (
     BLOB_BYTES_MAX,
     CAPABILITY_CHARS_MAX,
     OUTPUTS_MAX,
-    SHARDS_MAX,
+    SPLIT_SHARDS_MAX,
     Cid_,
     Code,
     Job_,
@@ -39,7 +39,7 @@ JOB_PROTOCOL = "/meshd/job/1.0.0"
 BLOB_PROTOCOL = "/meshd/blob/1.0.0"
 """The libp2p protocol id on which clients upload and download blobs."""
 
-ShardCount: TypeAlias = Annotated[int, Meta(ge=0, le=SHARDS_MAX)]
+ShardCount: TypeAlias = Annotated[int, Meta(ge=0, le=SPLIT_SHARDS_MAX)]
 
 
 class Permit(msgspec.Struct, frozen=True, array_like=True, tag="permit"):

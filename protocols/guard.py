@@ -14,8 +14,8 @@ from msgspec import Meta
 
 from protocols.bounds import (
     GUARDIANS_MAX,
-    PARTS_MAX,
     ROW_BYTES_MAX,
+    SPLIT_PARTS_MAX,
     Cid_,
     Job_,
     Nanoseconds,
@@ -56,9 +56,9 @@ class AppendRows(msgspec.Struct, frozen=True, array_like=True, tag="guard"):
     """The version, in the same term, that `rows` is a delta against; 0 for a full snapshot."""
     settled: Version
     """The newest version that the leader knows to be committed (Raft's `leaderCommit`)."""
-    part: Annotated[int, Meta(ge=0, lt=PARTS_MAX)]
+    part: Annotated[int, Meta(ge=0, lt=SPLIT_PARTS_MAX)]
     """Index of this message, from 0, among the `parts` messages that carry the state."""
-    parts: Annotated[int, Meta(ge=1, le=PARTS_MAX)]
+    parts: Annotated[int, Meta(ge=1, le=SPLIT_PARTS_MAX)]
     members: Members
     """The voting members of the group; during joint consensus, the new members."""
     before: Members

@@ -15,7 +15,7 @@ from protocols.bounds import (
     FILE_PARTS_MAX,
     FILES_MAX,
     INPUTS_MAX,
-    SHARDS_MAX,
+    SPLIT_SHARDS_MAX,
     STAGES_MAX,
     Cid_,
     Count,
@@ -248,7 +248,7 @@ class JobSpec(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
     name: Name
     kind: Kind
-    shards: Annotated[tuple[ShardSpec, ...], Meta(min_length=1, max_length=SHARDS_MAX)]
+    shards: Annotated[tuple[ShardSpec, ...], Meta(min_length=1, max_length=SPLIT_SHARDS_MAX)]
     sink: Node_ | None = None
     """The node that collects the results, or None for the node to which the job is submitted."""
     model: Cid_ | None = None

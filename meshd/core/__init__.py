@@ -102,6 +102,7 @@ from meshd.core.signals import (
     TrustRevoked,
     VerdictChanged,
 )
+from meshd.core.zones import RollCallModelled, ZonesWanted
 from protocols.types import Instant
 
 __all__ = [
@@ -162,6 +163,7 @@ __all__ = [
     "RecordsLoaded",
     "ReleaseBlob",
     "ReportJob",
+    "RollCallModelled",
     "RosterLoaded",
     "RoutesChanged",
     "RunShard",
@@ -183,6 +185,7 @@ __all__ = [
     "TrustRevoked",
     "VerdictChanged",
     "WriteBlob",
+    "ZonesWanted",
 ]
 
 Event: TypeAlias = (
@@ -199,6 +202,8 @@ Event: TypeAlias = (
     | PathFound
     | LivenessHinted
     | NodeLocated
+    | ZonesWanted
+    | RollCallModelled
     | LetterPosted
     | LetterTaken
     | JobSubmitted
@@ -233,6 +238,7 @@ Effect: TypeAlias = (
     | SendFrame
     | Persist
     | FindPath
+    | LivenessHinted
     | RunShard
     | StopShard
     | OpenBlob

@@ -53,6 +53,7 @@ from meshd.jobs.replicator import (
     RowsCommitted,
 )
 from meshd.jobs.sink_failover import SinkFailover
+from meshd.jobs.splitter import Splitter
 from meshd.jobs.states import JobRow, JobStatus, JobView, Phase, job_specs
 from meshd.jobs.store import JobStore, persist_first
 from meshd.jobs.verification import sample_copies
@@ -63,6 +64,8 @@ from meshd.placement.node_loads import LoadTable
 from meshd.placement.request import Lot, PlacementRequest
 from meshd.placement.transfer_cost import TransferCosts
 from meshd.routing.router import Router
+from meshd.zones.directory import ZoneDirectory
+from protocols.children import ChildReport
 from protocols.job import (
     Accept,
     Bid,
@@ -123,6 +126,7 @@ class JobCoordinator:
         rng: Random,
         replicator: JobReplicator | None = None,
         revision: int = REVISION,
+        zones: ZoneDirectory | None = None,
     ) -> None:
         self._me = me
         self._revision = revision
@@ -141,6 +145,10 @@ class JobCoordinator:
         self._dispatcher = ShardDispatcher(
             self.store, self._leases, self.broker, rng, voters, batcher
         )
+        self._splitter = zones and Splitter(
+            me, router, self.store, self._leases, replicator, zones, rng
+        )
+        """The part that runs jobs in child jobs, or None outside a lattice."""
 
     def view(self) -> tuple[JobView, ...]:
         """Return a snapshot of every job that this node coordinates, including ended jobs."""
@@ -275,6 +283,10 @@ class JobCoordinator:
             if isinstance(message, Accept | Finished):
                 return [note, *self._leases.refuse(job, source, message, refusal, now)]
             return [note]
+        if self._splitter and job.split and not isinstance(message, ResultUnavailable):
+            if isinstance(message, ResultStored):
+                self._splitter.on_stored(job, message, now)
+            return []
         if isinstance(message, ResultStored) and self._is_replicated(job):
             return self._propose_result(job, message, now)
         row = job.shards[message.shard]
@@ -286,6 +298,13 @@ class JobCoordinator:
         effects = self._leases.on_message(job, source, message, now)
         effects += self._dispatcher.on_report(job, source, message, now)
         return persist_first([*effects, *self._advance(job, now)])
+
+    def on_child_report(self, source: NodeId, report: ChildReport, now: Instant) -> list[Effect]:
+        """Take the outcomes that the host of a child job reports, unless the child was given up."""
+        if self._splitter is None:
+            return []
+        job, effects = self._splitter.on_report(source, report, now)
+        return persist_first([*effects, *self._advance(job, now)]) if job else []
 
     def on_renewal(self, source: NodeId, renew: Renew, now: Instant) -> list[Effect]:
         """Extend the leases that a node has renewed, and reject or adopt any that are not
@@ -436,7 +455,7 @@ class JobCoordinator:
             case LostLeadership():
                 pinned = job.pinned_blobs if job.running else []
                 dropped = [*self.store.drop(job), ReportJob(job.name, "handed-over")]
-                return [*dropped, *map(BlobUnwanted, pinned)]
+                return [*dropped, *self._end_children(job, now), *map(BlobUnwanted, pinned)]
             case QuorumLost():
                 row = replace(job.row, status=JobStatus.UNKNOWN, code=QUORUM_LOST, ended_at=now)
                 return self._close(job, row, now)
@@ -503,7 +522,12 @@ class JobCoordinator:
         has_ended = job.name not in self.store.running
         if has_ended or job.search_at is None or job.search_at > now:
             return effects
+        if self._splitter and self._splitter.takes(job):
+            return persist_first([*self._splitter.advance(job, now), *self._settle(job, now)])
         return persist_first([*effects, *self._dispatcher.place(job, now)])
+
+    def _end_children(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        return self._splitter.end(job, now) if self._splitter else []
 
     def _settle(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """End a running job if it has a failure code or no shard is left to deliver."""
@@ -536,7 +560,7 @@ class JobCoordinator:
         effects: list[Effect] = [self.store.end(job, row), report]
         for shard, _ in job.rows_held():
             effects += self._leases.release(job, shard, row.code, now)
-        return [*effects, *map(BlobUnwanted, job.pinned_blobs)]
+        return [*effects, *self._end_children(job, now), *map(BlobUnwanted, job.pinned_blobs)]
 
 
 class ShardDispatcher:

@@ -16,6 +16,7 @@ from msgspec.structs import replace
 from meshd.jobs import verification
 from meshd.jobs.gangs import gangs_of
 from meshd.jobs.lease_deadline import LEASE_NS
+from meshd.jobs.split import SplitState
 from meshd.jobs.states import IDLE, JobRow, JobStatus, JobView, Phase, ShardRow
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId, PacketId
@@ -91,6 +92,8 @@ class ActiveJob:
     """Moving average of the measured run time of the job's shards; 0 until one has finished."""
     batch_sizes: dict[NodeId, int] = field(default_factory=dict)
     """The latest batch size of each node that has been given a batch of this job's shards."""
+    split: SplitState | None = None
+    """The job's children if its shards run in child jobs, whose hosts then hold all leases."""
     _ends: list[tuple[Instant, int]] = field(default_factory=list)
     """Min-heap of (lease expiry, row number). Entries outdated by a renewal are removed lazily."""
 

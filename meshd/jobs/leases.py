@@ -140,8 +140,11 @@ class Leases:
     def _extend(self, job: ActiveJob, shard: int, now: Instant) -> None:
         """Restart the expiry timer of a shard's lease.
 
-        A finished shard always gets the longest lease, because others may need its output.
+        A finished shard always gets the longest lease, because others may need its output. The
+        shards of a child job have no timers of their own.
         """
+        if job.split is not None:
+            return
         row = job.shards[shard]
         assert row.holder is not None
         lease_ns = LEASE_NS if row.phase is Phase.FINISHED else job.watches[shard].lease_ns
@@ -304,7 +307,7 @@ class Leases:
     def release(self, job: ActiveJob, shard: int, code: str, now: Instant) -> list[Effect]:
         """Send a `Release` that tells a shard's holder, if any, that its lease has ended."""
         row = job.shards[shard]
-        if row.holder is None:
+        if row.holder is None or job.split is not None:  # A child job is ended as a whole.
             return []
         self._loads.on_ended(row.holder, (job.name, shard))
         return [self._messenger.send(row.holder, Release(job.name, shard, row.epoch, code), now)]
@@ -424,7 +427,7 @@ class Leases:
         most = rule.most if self._revision >= 2 else rule.most_before_revision_2
         if len(copies) >= most or len(job.shards) >= SHARDS_MAX:
             if job.row.spec.keep_going:
-                return self._give_up(job, shard, "no-agreement", "its runs did not agree", now)
+                return self.give_up(job, shard, "no-agreement", "its runs did not agree", now)
             job.failure_code = "no-agreement"
             return []
         job.add_copy(shard)
@@ -451,11 +454,11 @@ class Leases:
         if row.failures < job.row.spec.failures_max:
             return [*dropped, *self.reclaim(job, shard, code, now)]
         if job.row.spec.keep_going:
-            return [*dropped, *self._give_up(job, job.shard_of(shard), code, row.message, now)]
+            return [*dropped, *self.give_up(job, job.shard_of(shard), code, row.message, now)]
         job.failure_code = code
         return [self._store.keep_shard(job, shard), *dropped]
 
-    def _give_up(
+    def give_up(
         self, job: ActiveJob, shard: int, code: str, message: str, now: Instant
     ) -> list[Effect]:
         """Stop running a shard and all that depend on it, while the rest of the job goes on.

@@ -86,14 +86,16 @@ def failed_rows(job: ActiveJob, shards: Iterable[int]) -> dict[str, bytes]:
     rows = {}
     for shard in shards:
         row = job.shards[shard]
-        message = row.message
-        if len(message) > FAILED_MESSAGE_MAX:  # The cause is at the start, the error at the end.
-            message = (
-                f"{message[: FAILED_MESSAGE_MAX // 4]}...{message[-FAILED_MESSAGE_MAX // 2 :]}"
-            )
-        failed = ShardRow(failures=row.failures, code=row.code, message=message)
+        failed = ShardRow(failures=row.failures, code=row.code, message=abridged(row.message))
         rows[f"{FAILED_KEY}{shard}"] = msgspec.msgpack.encode(failed)
     return rows
+
+
+def abridged(message: str) -> str:
+    """Cut out the middle of a long message, whose cause is at the start and error at the end."""
+    if len(message) <= FAILED_MESSAGE_MAX:
+        return message
+    return f"{message[: FAILED_MESSAGE_MAX // 4]}...{message[-FAILED_MESSAGE_MAX // 2 :]}"
 
 
 def result_rows(job: ActiveJob, shards: Mapping[int, ShardRow]) -> dict[str, bytes]:

@@ -44,11 +44,11 @@ from meshd.placement.messenger import PUSHED_MAX
 from meshd.placement.node_loads import LoadTable
 from meshd.placement.replicas import choose_replicas
 from meshd.replication.leader import LEADER_HEARTBEAT_NS
-from meshd.replication.raft import HEAD_KEY, RaftNode
+from meshd.replication.raft import CATCH_UP_NS, HEAD_KEY, RaftNode
 from meshd.replication.reconfiguration import LOOK_NS, MembershipChange
 from meshd.replication.state import RaftOutput, fits_messages, hard_states
 from meshd.routing.router import Router
-from protocols.bounds import GUARDIANS_MAX
+from protocols.bounds import GUARDIANS_MAX, PARTS_MAX, SHARDS_MAX, SPLIT_PARTS_MAX
 from protocols.errors import ProtocolError
 from protocols.features import features_of
 from protocols.forward import PacketIds
@@ -260,7 +260,8 @@ class JobReplicator:
         self._alone.pop(job.name, None)
         rows = job_to_rows(job)
         effects = self._make_room()
-        if not fits_messages(rows) or len(self.replicas) >= REPLICATED_JOBS_MAX:
+        parts_max = SPLIT_PARTS_MAX if len(job.row.spec.shards) > SHARDS_MAX else PARTS_MAX
+        if not fits_messages(rows, parts_max) or len(self.replicas) >= REPLICATED_JOBS_MAX:
             return effects
         replica = self._add(job.name)
         replica.membership.wanted = wanted
@@ -590,7 +591,9 @@ class ReplicatedJob:
         if self.keeps_blobs or not self.has_job:
             return []
         self.keeps_blobs = True
-        self.missing = dict.fromkeys(job_row_from(self.raft.rows).spec.cids)
+        spec = job_row_from(self.raft.rows).spec
+        self.missing = dict.fromkeys(spec.cids)
+        self.raft.catch_up_ns = CATCH_UP_NS * max(1, len(spec.shards) // SHARDS_MAX)
         return self.fetch(me)
 
     def fetch(self, me: NodeId) -> list[Effect]:

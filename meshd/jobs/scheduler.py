@@ -42,6 +42,7 @@ from meshd.core.refusals import refusal
 from meshd.core.revision import REVISION
 from meshd.jobs.attempts import attempt_ids
 from meshd.jobs.batches import accepts_batches
+from meshd.jobs.child_host import ChildHost
 from meshd.jobs.coordinator import JobCoordinator
 from meshd.jobs.job import ActiveJob
 from meshd.jobs.receipts import ReceiptSigner
@@ -57,6 +58,8 @@ from meshd.placement.node_loads import LoadTable
 from meshd.placement.sunlight import supply_of
 from meshd.routing.router import Router
 from meshd.trust.trust import Trust
+from meshd.zones.directory import ZoneDirectory
+from protocols.children import CHILD_PORT, ChildReport
 from protocols.errors import ProtocolError
 from protocols.job import (
     Adopt,
@@ -113,13 +116,16 @@ class Scheduler:
         receipts: ReceiptSigner,
         rng: Random,
         revision: int = REVISION,
+        zones: ZoneDirectory | None = None,
     ) -> None:
         me = self._me = receipts.me
         self._receipts = receipts
         self._health = router.local_health
         self.loads = LoadTable(me, router, policy.kinds)
         self.replicator = JobReplicator(me, router, self.loads)
-        self.coordinator = JobCoordinator(me, router, self.loads, rng, self.replicator, revision)
+        self.coordinator = JobCoordinator(
+            me, router, self.loads, rng, self.replicator, revision, zones
+        )
         supply = supply_of(policy.craft, policy.slots, me, router)
         self.runner = ShardRunner(
             me,
@@ -135,7 +141,15 @@ class Scheduler:
         )
         self.sink = Sink(me, receipts.take_byte_hops, router.pace, revision)
         self.stealing = WorkStealing(me, self.loads, self.runner, router.pace)
-        self._handlers: dict[type, Callable[[NodeId, Any, Instant], list[Effect]]] = {
+        self.host = zones and ChildHost(
+            me, self.coordinator, self.sink, self.runner.child_refusal, router.pace
+        )
+        """The part that hosts child jobs, or None outside a lattice."""
+        self._handlers = self._message_handlers()
+
+    def _message_handlers(self) -> dict[type, Callable[[NodeId, Any, Instant], list[Effect]]]:
+        """Return the handlers by message type. Any other type is a report on a shard."""
+        return {
             Bid: self.coordinator.on_bid,
             Steal: self.stealing.on_steal,
             Yield: self.coordinator.on_yield,
@@ -147,7 +161,6 @@ class Scheduler:
             ResultReady: self.sink.on_ready,
             Renew: self.coordinator.on_renewal,
         }
-        """Handlers by message type. Any other type goes to the coordinator as a shard report."""
 
     # --- queries --------------------------------------------------------------------------------
 
@@ -188,6 +201,8 @@ class Scheduler:
     def next_deadline(self) -> Instant | None:
         parts = (self.coordinator, self.runner, self.replicator)
         times = [part.next_deadline() for part in parts]
+        if self.host and self.host.children:
+            times.append(self.host.next_deadline())
         return min((at for at in times if at is not None), default=None)
 
     # --- events ---------------------------------------------------------------------------------
@@ -235,13 +250,18 @@ class Scheduler:
             case BlobStored() | BlobFailed():
                 return self._on_blob(event, now)
             case Started(rows=rows):
-                runner.supply.restore(dict(rows).get(CRAFT_ROW), now)
-                replicated = replicator.restore(rows, now)
-                results = self.sink.restore(rows, self._me)
-                return [*results, *replicated, *coordinator.restore(rows, now)]
+                return self._restore(rows, now)
             case _:
                 assert isinstance(event, TimerFired)
-                return [*runner.wake(now), *replicator.wake(now), *coordinator.wake(now)]
+                effects = [*runner.wake(now), *replicator.wake(now), *coordinator.wake(now)]
+                return [*effects, *self.host.wake(now)] if self.host else effects
+
+    def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
+        self.runner.supply.restore(dict(rows).get(CRAFT_ROW), now)
+        replicated = self.replicator.restore(rows, now)
+        results = self.sink.restore(rows, self._me)
+        effects = [*results, *replicated, *self.coordinator.restore(rows, now)]
+        return [*effects, *self.host.delete_restored(now)] if self.host else effects
 
     def _on_order(
         self, event: JobSubmitted | JobRetried | JobCancelled | JobForgotten, now: Instant
@@ -275,8 +295,11 @@ class Scheduler:
                 results = self._deliver_here(self.sink.on_blob_stored(cid, now), now)
                 started = self.runner.on_blob_stored(cid, now)
                 checkpoints = self.coordinator.on_blob_stored(event, now)
-                return [*started, *results, *replicated, *checkpoints]
+                children = self.host.on_blob_stored(cid, now) if self.host else []
+                return [*started, *results, *replicated, *checkpoints, *children]
             case BlobFailed(cid=cid, code=code):
+                if self.host:
+                    self.host.on_blob_failed(cid, code)
                 failed = self.runner.on_blob_failed(cid, code, now)
                 results = self.sink.on_blob_failed(cid, code, now)
                 self.replicator.on_blob_failed(cid, now)
@@ -310,6 +333,14 @@ class Scheduler:
     def _on_payload(self, arrived: PayloadArrived, now: Instant) -> list[Effect]:
         if arrived.port == JOB_PORT:
             return self._on_message(arrived.source, arrived.payload, arrived.behind_ns, now)
+        if arrived.port == CHILD_PORT and self.host:
+            try:
+                message = protocols.CHILD.decode(arrived.payload)
+            except ProtocolError as error:
+                return [refusal(arrived.source, error)]
+            if isinstance(message, ChildReport):
+                return self.coordinator.on_child_report(arrived.source, message, now)
+            return self.host.on_message(arrived.source, message, now)
         return self.replicator.on_message(arrived, now) if arrived.port == GUARD_PORT else []
 
     def _on_message(

@@ -396,9 +396,21 @@ class ShardRunner:
 
     def beacon(self, now: Instant, gap_ns: Duration = BEACON_GAP_NS) -> list[Effect]:
         """Publish the node's current load if a beacon is due. Call this after every event."""
-        return self.beacon_publisher.update(self._current_load(now), now, gap_ns)
+        return self.beacon_publisher.update(self.current_load(now), now, gap_ns)
 
-    def _current_load(self, now: Instant) -> Beacon:
+    def child_refusal(self, parent: NodeId) -> str:
+        """Return the code with which this node declines to host a child job, or "" if it may.
+
+        The shards of a child count as its host's, so another operator's would evade its quota.
+        """
+        if parent == self._me:
+            return ""
+        if self._draining or not self.policy.remote:
+            return "draining" if self._draining else "remote-not-allowed"
+        is_foreign = self._trust.operator_of(parent) != self._trust.operator_of(self._me)
+        return self._trust.distrust_reason(parent) or ("foreign-share" if is_foreign else "")
+
+    def current_load(self, now: Instant) -> Beacon:
         """Return the node's load. The queue wait is recomputed only if the queue or speed
         changed.
         """

@@ -18,7 +18,7 @@ from protocols.types import SECOND, Cid, Instant, JobId, NodeId
 FETCH_NS = 60 * SECOND
 """Timeout for fetching a result from the node that computed it."""
 
-RESULTS_MAX = 100_000
+RESULTS_MAX = 1_000_000
 """Maximum number of results that a sink stores or is fetching. More are refused as "sink-full"."""
 
 

@@ -80,6 +80,8 @@ TAGS: dict[type, str] = {
     core.FindPath: "FindPath",
     core.PathFound: "PathFound",
     core.LivenessHinted: "LivenessHinted",
+    core.ZonesWanted: "ZonesWanted",
+    core.RollCallModelled: "RollCallModelled",
     core.NodeLocated: "NodeLocated",
     core.PresenceCarried: "PresenceCarried",
     core.NodeForgotten: "NodeForgotten",

@@ -105,6 +105,8 @@ class RaftNode:
         self.rows: dict[str, bytes] = {}
         self.has_blobs = False
         """Whether this node stores all of the job's files. Without them it cannot be elected."""
+        self.catch_up_ns = CATCH_UP_NS
+        """Time that this node, as the leader, gives a learner to fetch the job's blobs."""
         self._partial = PartialState()
         self._election_at: Instant = 0
         """Time at which the election timeout expires, unless the leader is heard from first."""
@@ -186,11 +188,12 @@ class RaftNode:
         )
 
     def active_learners(self, now: Instant) -> tuple[NodeId, ...]:
-        """Return the responsive learners that have caught up or are within `CATCH_UP_NS`."""
+        """Return the responsive learners that have caught up or are within `catch_up_ns`."""
         return tuple(
             node
             for node in self._responsive_learners(now)
-            if self._followers[node].has_blobs or now - self._followers[node].since <= CATCH_UP_NS
+            if self._followers[node].has_blobs
+            or now - self._followers[node].since <= self.catch_up_ns
         )
 
     def unresponsive(self, now: Instant, patience_ns: Duration) -> tuple[NodeId, ...]:

@@ -140,10 +140,10 @@ def pack_rows(rows: dict[str, bytes]) -> list[tuple[Row, ...]]:
     return [tuple(part) for part in parts]
 
 
-def fits_messages(rows: dict[str, bytes]) -> bool:
+def fits_messages(rows: dict[str, bytes], parts_max: int = PARTS_MAX) -> bool:
     """Return whether the rows are small enough to replicate within the protocol's limits.
 
-    They may take at most half of the `PARTS_MAX` messages that one state can be split into.
+    They may take at most half of the `parts_max` messages that one state can be split into.
     """
     largest = max(map(len, rows.values()), default=0)
-    return largest <= ROW_BYTES_MAX and len(pack_rows(rows)) <= PARTS_MAX // 2
+    return largest <= ROW_BYTES_MAX and len(pack_rows(rows)) <= parts_max // 2

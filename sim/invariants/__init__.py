@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from sim.invariants.blobs import FetchRetries
 from sim.invariants.bounds import ResourceBounds
+from sim.invariants.children import ChildResults
 from sim.invariants.energy import EnergyConservation
 from sim.invariants.invariant import Invariant
 from sim.invariants.jobs import (
@@ -34,6 +35,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     RecordAuthorization,
     DetectorAccuracy,
     LeaseSafety,
+    ChildResults,
     ReplicationSafety,
     StageInputs,
     CheckpointOwnership,

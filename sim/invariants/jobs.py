@@ -151,6 +151,8 @@ class LeaseSafety(Invariant):
             del self._shards[key], self._status[key], self._sinks[key]  # the job has a new leader
         for name, job in jobs.items():
             key = (host.index, name)
+            if job.split is not None:  # `ChildResults` checks it
+                continue
             before = self._shards.get(key)
             if before == job.shards and self._status[key] is job.row.status:
                 continue
@@ -320,7 +322,7 @@ class StageInputs(Invariant):
             assert report.shard is not None
             self._due[host.id, (job.name, report.shard, job.shards[report.shard].epoch)] = [()]
         for job in view.jobs.values():
-            if job.staged:
+            if job.staged and job.split is None:
                 self._offered(host, job)
         for lease, holding in view.held.items():
             self._runs[host.id, lease] = holding.run

@@ -251,7 +251,7 @@ def test_a_beacon_states_when_a_new_shard_would_start() -> None:
     waits = []
     for shard in range(4):
         runner.on_offer(LEADER, offer(shard), T0)
-        waits.append(runner._current_load(T0).wait_ns / SECOND)
+        waits.append(runner.current_load(T0).wait_ns / SECOND)
     assert waits == [0, 2, 2, 4]
 
 

@@ -1,0 +1,169 @@
+"""Roll calls and child jobs among whole nodes of a small lattice, with every invariant checked."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from functools import cache
+
+import numpy as np
+import pytest
+
+from meshd.contacts import ContactPlan, policy_with
+from meshd.core import BlobStored, JobCancelled, JobRetried, ZonesWanted
+from meshd.jobs import child_host, splitter
+from meshd.jobs.shard_runner import WorkPolicy
+from meshd.jobs.states import Phase
+from meshd.routing.lattice_spec import LatticeSpec
+from meshd.sky import WALKER_EPOCH, sky_from_preset
+from meshd.zones.layout import ROUND_NS, layout_of
+from protocols.types import MINUTE, SECOND, JobId
+from sim.invariants.invariant import Violation
+from sim.scenario.actions import Submit
+from sim.scenario.lattice_plan import plan_of_lattice
+from sim.world import World, WorldOptions, submit_job
+from tests.mutants.registry import planted
+
+pytestmark = pytest.mark.long
+
+RINGS = "D:1200:55:42/3/1"
+ONE_RING = "D:1200:55:14/1/0"
+START = WALKER_EPOCH + 12 * 60 * MINUTE + 5 * MINUTE
+WORKER = WorkPolicy(2)
+
+
+@cache
+def lattice_and_plan(code: str) -> tuple[LatticeSpec, ContactPlan]:
+    sky = sky_from_preset(code, [])
+    spec = LatticeSpec.of(sky, policy_with(sky, {"isl": "lattice"}))
+    assert spec is not None
+    return spec, plan_of_lattice(spec.lattice, START, START + 14 * MINUTE)
+
+
+def mesh(code: str, idle: Iterable[int] = ()) -> tuple[World, list[str]]:
+    """Start all satellites, of which those at the `idle` sites have no slots, and call the roll."""
+    spec, plan = lattice_and_plan(code)
+    world = World(1, plan, physics=WorldOptions(lattice=spec, keeps_released_blobs=True))
+    for site, name in enumerate(plan.names):
+        world.add(name, name, WorkPolicy(0) if site in idle else WORKER)
+    world.start()
+    world.run_for(ROUND_NS + 5 * SECOND)
+    return world, list(plan.names)
+
+
+def run_until(world: World, is_done: Callable[[], object], seconds: int = 300) -> None:
+    for _ in range(seconds * 4):
+        if is_done():
+            return
+        world.run_for(SECOND // 4)
+    raise AssertionError("it did not happen in time")
+
+
+def status(world: World, job: JobId) -> str:
+    view = world.job(job)
+    return "running" if view is None else view.row.status.value
+
+
+def delivered(world: World, job: JobId) -> int:
+    view = world.job(job)
+    return 0 if view is None else view.count(Phase.DELIVERED)
+
+
+def hosts_of(world: World) -> list[str]:
+    nodes = {name: host.node for name, host in world.hosts.items() if host.node}
+    return [name for name, node in nodes.items() if node.scheduler.host.children]
+
+
+@pytest.fixture
+def small_children(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(splitter, "CHILD_SHARDS_MAX", 10)
+
+
+def submit(world: World, source: str, sink: str, shards: int = 60) -> JobId:
+    asked = Submit(source=source, sink=sink, shards=shards, estimate_s=1.0, input_bytes=64)
+    return submit_job(world, asked)
+
+
+def assert_whole(world: World, job: JobId, shards: int = 60) -> None:
+    """Wait for a job to complete, and check that its sink has just the results that count."""
+    run_until(world, lambda: status(world, job) != "running")
+    view = world.job(job)
+    assert view is not None and view.row.status.value == "completed"
+    results = world.node(world.name_of(view.sink)).scheduler.sink.results_of(job)
+    assert [results[shard].output for shard in range(shards)] == [row.output for row in view.rows]
+    world.run_for(child_host.LEASE_NS + SECOND)
+    assert not hosts_of(world)
+
+
+def test_summaries_and_every_bitmap_show_who_has_died_and_returned() -> None:
+    world, names = mesh(RINGS)
+    layout = layout_of(lattice_and_plan(RINGS)[0].shells)
+    dead = [site for site in (3, 4, 20, 21) if site not in layout.aggregators(0, START)][::2]
+    for alive in ([s not in dead for s in range(42)], [True] * 42):
+        for site in dead:
+            world.restart(names[site]) if alive[site] else world.kill(names[site])
+        world.run_for(5 * ROUND_NS)
+        for name in np.compress(alive, names):
+            bitmap = np.frombuffer(world.node(name).roll_calls.liveness.bitmap(), np.uint8)
+            assert np.unpackbits(bitmap, count=42, bitorder="little").tolist() == alive
+        world.inject(world.host(names[0]), ZonesWanted((0,)))
+        world.run_for(SECOND)
+        zones = world.node(names[0]).roll_calls.directory.summaries(0, world.now)
+        counts = [sum(alive[first : first + 14]) for first in (0, 14, 28)]
+        assert [(zone.alive, zone.free) for zone in zones] == [(n, 2 * n) for n in counts]
+
+
+def test_a_small_job_finds_the_only_capacity_beyond_its_neighbourhood() -> None:
+    world, names = mesh(ONE_RING, idle={*range(14)} - {7})
+    assert world.host(names[7]).id not in world.node(names[0]).router.members
+    asked = Submit(source=names[0], sink=names[0], shards=2, estimate_s=1.0, gather=True)
+    job = submit_job(world, asked)
+    run_until(world, lambda: status(world, job) != "running")
+    assert status(world, job) == "completed"
+
+
+@pytest.mark.parametrize(
+    "victim",
+    ["host", "leader", *(pytest.param(v, marks=pytest.mark.extended) for v in ("sink", "restart"))],
+)
+def test_a_split_job_survives_the_loss_of_any_node(small_children: None, victim: str) -> None:
+    world, names = mesh(RINGS)
+    job = submit(world, names[0], names[1])
+    run_until(world, lambda: delivered(world, job) and len(hosts_of(world)) > 1)
+    far = next(name for name in hosts_of(world) if name != names[0])
+    world.kill({"host": far, "sink": names[1]}.get(victim, names[0]))
+    if victim == "restart":
+        world.restart(names[0])
+    assert_whole(world, job)
+
+
+def test_cancelling_stops_all_children_and_a_retry_runs_the_rest(small_children: None) -> None:
+    world, names = mesh(ONE_RING)
+    job = submit(world, names[0], names[0])
+    run_until(world, lambda: delivered(world, job))
+    world.inject(world.host(names[0]), JobCancelled(job))
+    world.run_for(2 * SECOND)
+    assert status(world, job) == "cancelled" and not hosts_of(world)
+    assert not any(world.node(name).scheduler.runner.held for name in names)
+    for cid in world.job(job).row.spec.cids:
+        world.inject(world.host(names[0]), BlobStored(cid, 64))
+    world.inject(world.host(names[0]), JobRetried(job))
+    run_until(world, lambda: status(world, JobId(f"{job}~2")) == "completed")
+    assert len(world.node(names[0]).scheduler.sink.results_of(job)) == 60
+
+
+def test_the_invariant_catches_results_that_are_given_to_the_wrong_shard(
+    small_children: None,
+) -> None:
+    def numbers_reversed(original):
+        def next_child(job, now):
+            shards, spec = original(job, now)
+            return shards[::-1], spec
+
+        return next_child
+
+    world, names = mesh(ONE_RING)
+    with (
+        planted(splitter, "_next_child", numbers_reversed),
+        pytest.raises(Violation, match="a result comes from a run of its own shard"),
+    ):
+        assert_whole(world, submit(world, names[0], names[0]))
