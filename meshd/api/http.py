@@ -22,8 +22,8 @@ from starlette.types import Receive, Scope, Send
 from meshd.adapters.terminal import print_status
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
 
-BODY_BYTES_MAX = 8 << 20
-"""Maximum size of a request body. For comparison, a job of 10,000 shards is 1 MB of JSON.
+BODY_BYTES_MAX = 32 << 20
+"""Maximum size of a request body. For comparison, a job of 100,000 shards is 10 to 20 MB of JSON.
 
 Blobs are streamed and have their own limit.
 """

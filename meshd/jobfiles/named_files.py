@@ -16,7 +16,7 @@ from meshd.adapters.folder_archive import (
     list_entries,
 )
 from meshd.jobfiles.content import Content, Extent
-from protocols.bounds import FILE_BYTES_MAX, FILES_MAX, SHARDS_MAX
+from protocols.bounds import FILE_BYTES_MAX, FILES_MAX, SPLIT_SHARDS_MAX
 from protocols.errors import InputError
 from protocols.jobspec import FILE_PATH
 
@@ -70,13 +70,13 @@ def _input_files(folder: Path, name: str) -> list[str]:
 
 
 def _matches(folder: Path, pattern: str) -> list[str]:
-    """Return the sorted matches of a glob, stopping once more than `SHARDS_MAX` files match."""
+    """Return the sorted matches of a glob, stopping once more files match than a job can have."""
     matches = []
     files = 0
     for match in glob.iglob(pattern, root_dir=folder, recursive=True):  # noqa: PTH207
         matches.append(match)
         files += not (folder / match).is_dir()
-        if files > SHARDS_MAX:
+        if files > SPLIT_SHARDS_MAX:
             break
     return sorted(matches)
 

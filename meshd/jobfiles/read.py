@@ -30,7 +30,14 @@ from meshd.jobfiles.region import region_faults
 from meshd.jobfiles.schema import Job, Stage, WorkSpec
 from meshd.jobfiles.validate import content_faults
 from meshd.names import did_you_mean
-from protocols.bounds import FILE_BYTES_MAX, FILES_MAX, INPUTS_MAX, SHARDS_MAX, STAGES_MAX
+from protocols.bounds import (
+    FILE_BYTES_MAX,
+    FILES_MAX,
+    INPUTS_MAX,
+    SHARDS_MAX,
+    SPLIT_SHARDS_MAX,
+    STAGES_MAX,
+)
 from protocols.errors import InputError
 
 FAULTS_MAX = 50
@@ -329,8 +336,8 @@ def _count_faults(work: WorkSpec) -> Iterator[tuple[str, str]]:
             yield "shards", f"{work.shards} shards for a range of {end - begin} numbers"
         if abs(begin) > 1 << 62 or abs(end) > 1 << 62:
             yield "range", "the bounds of a range must be between -2^62 and 2^62"
-    if len(work.inputs) > SHARDS_MAX:
-        yield "inputs", f"there are more than {SHARDS_MAX} inputs, and each is one shard"
+    if len(work.inputs) > SPLIT_SHARDS_MAX:
+        yield "inputs", f"there are more than {SPLIT_SHARDS_MAX} inputs, and each is one shard"
     if work.inputs and work.shards not in (None, len(work.inputs)):
         yield "shards", f"{work.shards} shards for {len(work.inputs)} inputs: each is one shard"
     if isinstance(work.estimate_s, tuple):

@@ -36,7 +36,7 @@ from typing import Annotated, Any, Literal
 import msgspec
 from msgspec import Meta, field
 
-from protocols.bounds import SHARDS_MAX
+from protocols.bounds import SPLIT_SHARDS_MAX
 from protocols.jobspec import (
     CPU,
     RETRIES,
@@ -50,7 +50,7 @@ from protocols.jobspec import (
 )
 
 Seconds = Annotated[float, Meta(gt=0, le=86_400)]
-Shards = Annotated[int, Meta(ge=1, le=SHARDS_MAX)]
+Shards = Annotated[int, Meta(ge=1, le=SPLIT_SHARDS_MAX)]
 Bytes = Annotated[int, Meta(ge=0)]
 Path_ = Annotated[str, Meta(min_length=1, max_length=4_096)]
 Argument = Annotated[str, Meta(max_length=1_024)]

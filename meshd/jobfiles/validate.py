@@ -80,7 +80,7 @@ def _stage_faults(spec: JobSpec) -> Iterator[str]:
 
 def _verify_faults(spec: JobSpec) -> Iterator[str]:
     runs = len(spec.shards) * rule_of(spec.verify).copies
-    if runs > SHARDS_MAX:
+    if runs > SHARDS_MAX and spec.verify != "none":
         yield f"verify = {spec.verify!r} needs {runs} shard runs; the limit is {SHARDS_MAX}"
     if spec.tolerance and spec.verify == "none":
         yield f"tolerance = {spec.tolerance:g} has no effect because verify is none"

@@ -11,6 +11,9 @@ from protocols.types import Instant, JobId, NodeId
 CHILD_SHARDS_MAX = 1_000
 """Maximum number of shards in a child job. In a lattice, a job with more shards is split."""
 
+SPLIT_BYTES_MAX = 16 << 20
+"""Maximum size of the specification of a job that must be split, so that Raft can replicate it."""
+
 
 @dataclass(slots=True)
 class ChildJob:

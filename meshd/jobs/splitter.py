@@ -1,8 +1,8 @@
 """The parent's side of child jobs: starts them in zones with free capacity, and collects results.
 
 The parent stays an ordinary job, with its Raft group, rows and sink. A child's host is the holder
-of all of the child's rows, each under a lease epoch. The sink fetches results from the host and keeps
-the first for each shard, so exactly one counts however often a shard runs. A child is not
+of all of the child's rows, each under a lease epoch. The sink fetches results from the host and
+keeps the first for each shard, so exactly one counts however often a shard runs. A child is not
 replicated: if its host is lost, the shards that the sink lacks go into a new child.
 """
 

@@ -10,7 +10,7 @@ import pytest
 
 from meshd.contacts import ContactPlan, policy_with
 from meshd.core import BlobStored, JobCancelled, JobRetried, ZonesWanted
-from meshd.jobs import child_host, splitter
+from meshd.jobs import child_host, sink_failover, splitter
 from meshd.jobs.shard_runner import WorkPolicy
 from meshd.jobs.states import Phase
 from meshd.routing.lattice_spec import LatticeSpec
@@ -76,6 +76,7 @@ def hosts_of(world: World) -> list[str]:
 @pytest.fixture
 def small_children(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(splitter, "CHILD_SHARDS_MAX", 10)
+    monkeypatch.setattr(sink_failover, "LOST_NS", 10 * SECOND)
 
 
 def submit(world: World, source: str, sink: str, shards: int = 60) -> JobId:

@@ -16,9 +16,11 @@ from meshd.api.schema import JsonObject
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.node_names import NodeNames
 from meshd.jobfiles import validate
+from meshd.jobs.split import SPLIT_BYTES_MAX, can_split, is_divisible
 from meshd.jobs.verification import rule_of
 from meshd.placement.constraints import PlacementConstraints, missing_features
 from meshd.trust.policy import TrustPolicy
+from protocols.bounds import SHARDS_MAX
 from protocols.errors import InputError, MeshError, NotFound
 from protocols.features import accelerators_in, best_first, features_of
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec
@@ -67,9 +69,25 @@ def read_spec(context: DaemonContext, raw: JsonObject) -> JobSpec:
         spec = msgspec.convert(_resolve_nodes(raw, context.names), JobSpec)
     except msgspec.ValidationError as error:
         raise InputError("bad-job", f"the job cannot be accepted: {error}") from None
-    if faults := validate.spec_faults(spec):
+    if faults := validate.spec_faults(spec) or _size_faults(context, spec):
         raise InputError("bad-job", f"the job cannot be accepted: {'; '.join(faults)}")
     return _resolve_placement(spec, context.node.trust.policy, context.clock.now())
+
+
+def _size_faults(context: DaemonContext, spec: JobSpec) -> list[str]:
+    """Return why a job is too large for one coordinator and cannot be split, if that is so."""
+    if len(spec.shards) <= SHARDS_MAX:
+        return []
+    limit = f"it has {len(spec.shards):,} shards, and a job may have more than {SHARDS_MAX:,} only"
+    if context.lattice is None:
+        return [f"{limit} in a lattice, such as --constellation spacex-odc; submit several jobs"]
+    if not is_divisible(spec):
+        settings = "stages, verify, live output, placement.nodes or placement.spread"
+        return [f"{limit} without {settings}; submit several jobs"]
+    if (size := len(msgspec.msgpack.encode(spec))) > SPLIT_BYTES_MAX:
+        most = f"at most {SPLIT_BYTES_MAX:,} can be replicated"
+        return [f"its shards take {size:,} bytes to describe, and {most}; submit several jobs"]
+    return []
 
 
 def _usable_beacons(context: DaemonContext, spec: JobSpec) -> dict[NodeId, Beacon]:
@@ -102,6 +120,9 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
             requires. The message says what is lacking.
     """
     beacons = _usable_beacons(context, spec)
+    has_workers = any(beacon.slots and beacon.kinds for beacon in beacons.values())
+    if context.lattice is not None and can_split(spec) and not has_workers:
+        return []  # Zone summaries may show capacity beyond the neighbourhood.
     closed = [
         context.names.name_of(n)
         for n, beacon in beacons.items()

@@ -124,8 +124,19 @@ class JobsApi:
         return JobDetail(**asdict(self._summary(view)), shard_list=shards)
 
     def receipt(self, job: str) -> JobReceipt:
-        """Return the time, energy and traffic that a job's results have cost so far."""
+        """Return the time, energy and traffic that a job's results have cost so far.
+
+        Raises:
+            MeshError: "no-receipts" if the job's shards ran in child jobs.
+        """
         view = self._find(job)
+        rows = (view.rows[shard] for shard in view.result_shards)
+        is_unsigned = any(row.phase is Phase.DELIVERED and row.receipt is None for row in rows)
+        if self._context.lattice is not None and is_unsigned and not view.row.copies:
+            message = (
+                f"{first_id(view)} ran in child jobs, whose hosts check receipts but keep none"
+            )
+            raise MeshError("no-receipts", f"{message}; `meshd job show` has the shards' run times")
         return replace(receipt_of(view, self._names), job=first_id(view))
 
     def check(self, request: SubmitJobRequest) -> JobCheck:
