@@ -145,8 +145,10 @@ class JobCoordinator:
         self._dispatcher = ShardDispatcher(
             self.store, self._leases, self.broker, rng, voters, batcher
         )
-        self._splitter = zones and Splitter(
-            me, router, self.store, self._leases, replicator, zones, rng
+        self._splitter = (
+            None
+            if zones is None
+            else Splitter(me, router, self.store, self._leases, replicator, zones, rng)
         )
         """The part that runs jobs in child jobs, or None outside a lattice."""
 

@@ -1,4 +1,4 @@
-"""What a node in a lattice knows about the satellites beyond its neighbourhood.
+"""Keeps a node in a lattice informed about the satellites beyond its neighbourhood.
 
 `layout.py` divides a constellation into zones, segments and districts. `roll_call.py` sums the load
 of each segment, and `aggregator.py` keeps the sums of a district. `liveness.py` holds the bitmap of
