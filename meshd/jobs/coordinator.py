@@ -279,6 +279,8 @@ class JobCoordinator:
         if isinstance(message, Finished):
             self._loads.on_ended(source, (message.job, message.shard))
         job = self.store.jobs.get(message.job)
+        if job is not None and job.split is not None and source == job.sink:
+            job.split.unanswered_since = None
         refusal = _refusal(job, source, message)
         if job is None or refusal:
             note = Note(refusal, {"job": message.job, "shard": message.shard, "node": source})
@@ -525,7 +527,9 @@ class JobCoordinator:
         if has_ended or job.search_at is None or job.search_at > now:
             return effects
         if self._splitter and self._splitter.takes(job):
-            return persist_first([*self._splitter.advance(job, now), *self._settle(job, now)])
+            effects += self._sink_failover.replace_if_silent(job, now)
+            effects += self._splitter.advance(job, now)
+            return persist_first([*effects, *self._settle(job, now)])
         return persist_first([*effects, *self._dispatcher.place(job, now)])
 
     def _end_children(self, job: ActiveJob, now: Instant) -> list[Effect]:

@@ -58,8 +58,21 @@ class SinkFailover:
         replicated.
         """
         job.sink_lost_at = None
-        if not self._is_gone(job.sink, now):
+        return self._replace(job, now) if self._is_gone(job.sink, now) else []
+
+    def replace_if_silent(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Replace the sink of a split job if it has answered no announcement for `LOST_NS`.
+
+        In a lattice, the loss of a node beyond the nearest few shows only as such a timeout.
+        """
+        assert job.split is not None
+        since = job.split.unanswered_since
+        if since is None or now < since + LOST_NS * self._router.pace or job.sink == self._me:
             return []
+        job.split.unanswered_since = None
+        return self._replace(job, now)
+
+    def _replace(self, job: ActiveJob, now: Instant) -> list[Effect]:
         if self._replicator and self._replicator.is_replicated(job.name):
             return self._replicator.propose(job.name, sink_row(job, self._me), now)
         return self.switch_sink(job, self._me, now)

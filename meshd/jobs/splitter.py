@@ -204,6 +204,7 @@ class Splitter:
         split.sinks = len(job.row.sinks)
         split.children.clear()
         split.stored.clear()
+        split.unanswered_since = None
         for shard, row in job.rows_held():
             job.put(shard, row.unassigned(row.replaced))
             job.settle_output(shard)
@@ -282,6 +283,9 @@ class Splitter:
         job.settle_output(shard)
         job.unplaceable_count = job.watches[shard].deliveries = job.watches[shard].announced_at = 0
         child.arriving[shard] = outcome.node
+        assert job.split is not None
+        if job.split.unanswered_since is None:
+            job.split.unanswered_since = now
         return self._leases.announce_result(job, shard, now)
 
     def on_stored(self, job: ActiveJob, stored: ResultStored, now: Instant) -> None:
