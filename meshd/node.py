@@ -49,6 +49,7 @@ from meshd.core import (
     NodeForgotten,
     NodeLocated,
     Note,
+    OutagesChanged,
     PathFound,
     PayloadAccepted,
     PayloadArrived,
@@ -245,6 +246,7 @@ class Node:
         """Return the machines that have timers, in the order in which those fire."""
         return (
             self.trust,
+            self.router.outages,
             self.router,
             self.membership,
             self.neighbours,
@@ -357,8 +359,10 @@ class Node:
                 self.membership,
                 self.scheduler,
             ),
+            OutagesChanged: (self.router, self.membership, self.neighbours, self.scheduler),
             StatementAccepted: (
                 self.trust,
+                self.router.outages,
                 self.router,
                 self.membership,
                 self.neighbours,

@@ -31,6 +31,7 @@ from protocols.bounds import (
 )
 from protocols.certificate import Revocations, SignedCertificate
 from protocols.errors import MALFORMED, BrokenProtocol, ProtocolError
+from protocols.outage import OutageSchedule
 from protocols.tag import Tag
 from protocols.types import NodeId
 
@@ -182,7 +183,9 @@ class Orbit(msgspec.Struct, frozen=True, array_like=True, tag="orbit"):
         return str(self.norad_id or self.name)
 
 
-Body: TypeAlias = Presence | Beacon | LinkState | SuspicionReport | Revocations | Orbit
+Body: TypeAlias = (
+    Presence | Beacon | LinkState | SuspicionReport | Revocations | Orbit | OutageSchedule
+)
 """The content of any gossip statement that this release understands."""
 
 KINDS: dict[type, str] = {
@@ -192,6 +195,7 @@ KINDS: dict[type, str] = {
     SuspicionReport: "doubts",
     Revocations: "revocations",
     Orbit: "orbit",
+    OutageSchedule: "outages",
 }
 """The name of each kind of statement, which is also its wire tag, by the type of its body."""
 
@@ -209,11 +213,14 @@ def kind_of(body: Body | UnknownBody) -> str:
     """Return the kind of a statement, which together with the author is its key in gossip.
 
     A newer statement replaces an older one with the same author and kind. An `Orbit` has a separate
-    kind for each satellite, so that one author can publish elements for many.
+    kind for each satellite, so that one author can publish elements for many. Likewise, an
+    `OutageSchedule` has one for each node.
     """
     if isinstance(body, UnknownBody):
         return body.kind
     kind = KINDS[type(body)]
+    if isinstance(body, OutageSchedule):
+        return f"{kind}/{body.node}"
     return f"{kind}/{body.satellite}" if isinstance(body, Orbit) else kind
 
 
@@ -258,6 +265,9 @@ def sign(statement: Statement, signer: Signer) -> Record:
     if isinstance(statement.body, Presence) and not statement.body.features:
         shorter = (KINDS[Presence], *msgspec.structs.astuple(statement.body)[:-1])
         statement = msgspec.structs.replace(statement, body=shorter)
+    elif isinstance(statement.body, OutageSchedule):
+        tagged = (kind_of(statement.body), *msgspec.structs.astuple(statement.body))
+        statement = msgspec.structs.replace(statement, body=tagged)
     data = msgspec.msgpack.encode(statement)
     return Record(data, signer(DOMAIN + data))
 
@@ -272,12 +282,31 @@ def read(record: Record) -> Statement:
             the header cannot be decoded.
     """
     try:
-        return _decode(record.statement)
+        statement: Statement = _decode(record.statement)
     except MALFORMED as error:
         head = read_head(record)
-        if head.body.kind.partition("/")[0] not in KINDS.values():
+        kind = head.body.kind.partition("/")[0]
+        if kind not in KINDS.values():
             return head
+        if kind == KINDS[OutageSchedule]:
+            return _read_schedule(record, head)
         raise ProtocolError("bad-record", f"a record cannot be read: {error}") from None
+    if isinstance(statement.body, OutageSchedule):
+        return _read_schedule(record, read_head(record))
+    return statement
+
+
+def _read_schedule(record: Record, head: CarriedStatement) -> Statement:
+    """Decode an outage schedule, whose wire tag must name the node that it is about."""
+    try:
+        _, *fields = msgspec.msgpack.decode(record.statement)[4]
+        tagged = [KINDS[OutageSchedule], *fields]
+        body = msgspec.convert(tagged, OutageSchedule, builtin_types=(bytes,))
+    except MALFORMED as error:
+        raise ProtocolError("bad-record", f"a record cannot be read: {error}") from None
+    if kind_of(body) != head.body.kind:
+        raise ProtocolError("bad-record", "the tag of an outage schedule does not name its node")
+    return Statement(head.author, head.sequence, head.issued_at, head.ttl_ns, body)
 
 
 def read_head(record: Record) -> CarriedStatement:

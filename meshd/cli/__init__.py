@@ -40,7 +40,7 @@ SECTIONS = {
     "Tunnel traffic": ("forward", "proxy", "expose"),
     "Routes": ("route", "table", "ping", "trace"),
     "Orbits and links": ("constellations", "links", "elements", "topology", "export"),
-    "Close approaches": ("conjunctions",),
+    "Outages and close approaches": ("outage", "conjunctions"),
     "This program": ("version", "completion"),
 }
 """Headings of `meshd --help`, each with the commands listed under it."""
@@ -193,6 +193,12 @@ GROUPS = {
         "region.status",
         "region.ask",
         "region.stop",
+    ),
+    "outage": (
+        "Announce outages, so that the mesh plans around them.",
+        "outage.add",
+        "outage.ls",
+        "outage.cancel",
     ),
     "model": (
         "List, inspect and stop served models.",

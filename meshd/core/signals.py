@@ -214,6 +214,11 @@ class RoutesChanged:
 
 
 @dataclass(frozen=True, slots=True)
+class OutagesChanged:
+    """A signal that a planned outage was added or cancelled, or that one has reached a new step."""
+
+
+@dataclass(frozen=True, slots=True)
 class BlobWanted:
     """A request to download a blob from the node `source`, unless it is already stored locally.
 
@@ -271,6 +276,7 @@ Signal: TypeAlias = (
     | NodeForgotten
     | StandingLinkRequested
     | RoutesChanged
+    | OutagesChanged
     | BlobStored
     | BlobWanted
     | BlobPushed

@@ -30,6 +30,7 @@ from meshd.daemon.handlers.links import LinksApi
 from meshd.daemon.handlers.metrics import MetricsCollector
 from meshd.daemon.handlers.models import ModelsApi
 from meshd.daemon.handlers.nodes import NodesApi
+from meshd.daemon.handlers.outages import OutagesApi
 from meshd.daemon.handlers.records import RecordsApi
 from meshd.daemon.handlers.routes import ForwardingTableCache, RoutesApi
 from meshd.daemon.handlers.scene import SceneApi
@@ -62,6 +63,7 @@ class DaemonApi:
         self.metrics = MetricsCollector(context, links, self.events)
         self.links = LinksApi(context)
         self.records = RecordsApi(context)
+        self.outages = OutagesApi(context)
         self.routes = RoutesApi(context)
         self.table = ForwardingTableCache(context)
         self.elements = ElementUpdater(context)
@@ -227,7 +229,7 @@ OPERATIONS = (
     Operation(
         "POST",
         "/v1/records",
-        "Gossip operator-signed revocations or orbital elements to all nodes",
+        "Gossip operator-signed revocations, orbital elements or outage schedules",
         RecordsApi.load,
         status=202,
     ),
@@ -513,6 +515,15 @@ OPERATIONS = (
         "/v1/drain",
         "Stop accepting work, then finish or hand back the work in progress",
         Shutdown.drain,
+    ),
+    Operation("GET", "/v1/outages", "List the planned outages", OutagesApi.list_outages),
+    Operation("POST", "/v1/outages", "Plan an outage of a node", OutagesApi.add),
+    Operation("POST", "/v1/outages/cancel", "Cancel planned outages", OutagesApi.cancel),
+    Operation(
+        "GET",
+        "/v1/outages/catalog",
+        "List the nodes whose satellites have catalogue numbers",
+        OutagesApi.catalog,
     ),
     Operation("POST", "/v1/undrain", "Accept work again after a drain", Shutdown.undrain),
     Operation(

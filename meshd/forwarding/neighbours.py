@@ -28,6 +28,7 @@ from meshd.core import (
     NodeForgotten,
     Note,
     OpenLink,
+    OutagesChanged,
     PlanLoaded,
     RosterLoaded,
     SendFrame,
@@ -233,7 +234,7 @@ class Neighbours:
                 rows_changed = self._callers.locate(node, addresses)
                 return self._review(now) + rows_changed
             case _:
-                assert isinstance(event, RosterLoaded | NodeForgotten)
+                assert isinstance(event, RosterLoaded | NodeForgotten | OutagesChanged)
         return self._review(now)
 
     def _concerns(self, event: StatementAccepted) -> bool:
@@ -568,6 +569,8 @@ class Neighbours:
             code = ""
             if not neighbour.ready and self._hello_due(neighbour) <= now:
                 code = "no-hello"
+            elif neighbour.ready and self._router.outages.forbids_link(neighbour.node, now):
+                code = "contact-ended"
             elif neighbour.ready and not neighbour.standing:
                 code = "" if self._is_covered(neighbour, now) else "contact-ended"
             if code:
@@ -578,8 +581,11 @@ class Neighbours:
         """Return whether a link falls within a planned contact and should stay open.
 
         A link opened up to `EDGE_NS` before its contact also counts, because the dialling node's
-        clock may be ahead of ours.
+        clock may be ahead of ours. So does a link to a node whose outage is about to begin, which
+        routes avoid already, because that node may still have packets to pass on.
         """
+        if self._router.outages.is_closing(link.node, now):
+            return True
         early = link.opened_at + EDGE_NS > now and not self._planned(link.node, link.opened_at)
         return self._planned(link.node, now) or (early and self._planned(link.node, now + EDGE_NS))
 
@@ -591,6 +597,8 @@ class Neighbours:
             if node is not None:
                 required[node] = self._router.members[node].presence.addresses
         for node, addresses in self._wanted.view().items():
+            if self._router.outages.forbids_link(node, now):
+                continue
             member = self._router.members.get(node)
             published = member.presence.addresses if member is not None else ()
             required[node] = (*addresses, *(at for at in published if at not in addresses))

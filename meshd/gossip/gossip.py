@@ -52,6 +52,7 @@ from protocols.bounds import HOPS_EVERYWHERE
 from protocols.errors import ProtocolError
 from protocols.features import CARRY
 from protocols.gossip import Ask, Digest, Have, Held, Listing, Records
+from protocols.outage import OutageSchedule
 from protocols.record import (
     KINDS,
     Beacon,
@@ -64,6 +65,7 @@ from protocols.record import (
     Signer,
     Statement,
     SuspicionReport,
+    UnknownBody,
     Verifier,
     kind_of,
     read_head,
@@ -154,6 +156,8 @@ class Gossip:
         self._overtaken: set[int] = set()
         """Tags of our own statements that a received statement has superseded since startup."""
         self._compare_at: Instant | None = None
+        self._schedules: dict[NodeId, int] = {}
+        """The tag of the outage schedule that was last stored about each node."""
 
     def view(self) -> tuple[Statement, ...]:
         """Return all known statements, including the roster's, sorted by author and kind."""
@@ -263,6 +267,8 @@ class Gossip:
         for entry in self._table.forget_expired(now):
             if isinstance(entry.statement.body, LinkState):
                 self._pacing.change(entry.statement.author, None)
+            elif isinstance(body := entry.statement.body, OutageSchedule):
+                self._schedules.pop(body.node, None)
             if self._scope.is_local and entry.statement.author != self._me:
                 self._rows[:0] = _withdrawn(entry.statement, now)
             self._rows += self._saved.forget(entry)
@@ -505,6 +511,8 @@ class Gossip:
         wait_ns = self._pacing.delay_for(author, body)
         is_beacon = isinstance(body, Beacon)
         self._table.put(entry)
+        if isinstance(body, OutageSchedule):
+            self._schedules[body.node] = entry.tag
         if give := isinstance(body, self._scope.kinds) or author == self._me:
             wait_ns = self._local_health.scale_wait(
                 min(wait_ns, FLUSH_NS), BEACON_WAIT_MAX_NS * is_beacon
@@ -524,7 +532,7 @@ class Gossip:
         """
         if not self._scope.is_transit and entry.hops != HOPS_EVERYWHERE:
             return entry.statement.author == self._me or not self._peers[node].planned
-        if not isinstance(entry.statement, CarriedStatement):
+        if not isinstance(entry.statement.body, UnknownBody | OutageSchedule):
             return True
         known = self._table.get(tag_of(node, KINDS[Presence]))
         presence = known.statement.body if known else None
@@ -544,7 +552,10 @@ class Gossip:
         presence = self._table.get(tag_of(node, KINDS[Presence]))
         self._rows += self._saved.keep(presence, neighbour=True)
         nearby = [e for e in self._table.hop_limited() if e.hops and self._may_have(node, e)]
-        for entry in (*self._own_entries(), *nearby):
+        # If only one end knows that an outage was cancelled, the other soon closes this link.
+        tags = (self._schedules[end] for end in (self._me, node) if end in self._schedules)
+        schedules = [e for e in map(self._table.get, tags) if e and self._may_have(node, e)]
+        for entry in (*self._own_entries(), *nearby, *schedules):
             if entry is not self._table.roster.entries.get(entry.tag):
                 peer.to_send[entry.tag] = None
         effects = peer.flush(self._table, now)

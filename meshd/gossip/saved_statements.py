@@ -1,7 +1,7 @@
 """Persistence of the gossiped statements that must survive a restart.
 
 - Revocations are stored so that a revoked certificate stays revoked.
-- Orbital elements are stored.
+- Orbital elements and outage schedules are stored.
 - Presences of neighbours are stored so that their addresses can be dialled after a restart.
 - This node's own link state and suspicions are stored, because it may be the only node close enough
   to a dead node to know of the failure.
@@ -14,6 +14,7 @@ import msgspec
 from meshd.core import Effect, Persist
 from meshd.core.roster import StatementEntry, decode_entry
 from protocols.certificate import Revocations
+from protocols.outage import OutageSchedule
 from protocols.record import LinkState, Orbit, Presence, Record, SuspicionReport
 from protocols.types import Instant, NodeId
 
@@ -69,7 +70,7 @@ class SavedStatements:
         if entry is None:
             return []
         match entry.statement.body:
-            case Revocations() | Orbit():
+            case Revocations() | Orbit() | OutageSchedule():
                 return [_row(entry)]
             case SuspicionReport() | LinkState() if entry.statement.author == self._me:
                 return [_row(entry)]
@@ -85,7 +86,7 @@ class SavedStatements:
 
         Revocation lists stay on disk, and so do presences, whose addresses remain useful.
         """
-        if isinstance(entry.statement.body, Orbit | SuspicionReport | LinkState):
+        if isinstance(entry.statement.body, Orbit | OutageSchedule | SuspicionReport | LinkState):
             return [Persist(f"{SAVED_ROW}{entry.tag}", None)]
         return []
 

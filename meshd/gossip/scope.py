@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from meshd.routing.router import Router
 from protocols.bounds import HOPS_EVERYWHERE
+from protocols.outage import OutageSchedule
 from protocols.record import Beacon, Body, LinkState, Presence, SuspicionReport
 from protocols.types import MINUTE, Duration
 
@@ -48,6 +49,8 @@ class GossipScope:
         """Return the time to live with which this node publishes a statement."""
         if self.ttl_max_ns is None or not isinstance(body, self.kinds):
             return wanted_ns
+        if isinstance(body, OutageSchedule):  # nobody renews it, as its author may be an operator
+            return wanted_ns
         return min(wanted_ns, self.ttl_max_ns)
 
 
@@ -59,6 +62,6 @@ def scope_of(router: Router) -> GossipScope:
     """Return the scope of gossip that gives a router what it needs to know."""
     if router.gossip_hops is None:
         return WHOLE_MESH
-    kinds = (Beacon, Presence, LinkState, SuspicionReport)
+    kinds = (Beacon, Presence, LinkState, SuspicionReport, OutageSchedule)
     ttl_ns = NEIGHBOURHOOD_TTL_NS * router.pace
     return GossipScope(kinds, router.gossip_hops, ttl_ns, router.is_transit)

@@ -24,6 +24,7 @@ from meshd.core import (
     JobSubmitted,
     NodeForgotten,
     Note,
+    OutagesChanged,
     PayloadArrived,
     PayloadLost,
     PayloadOffered,
@@ -138,6 +139,7 @@ class Scheduler:
             revision,
             lambda node: revision >= 2 and accepts_batches(router, node),
             lambda: platform_in(own.presence.features if (own := router.members.get(me)) else ()),
+            router.outages,
         )
         self.sink = Sink(me, receipts.take_byte_hops, router.pace, revision)
         self.stealing = WorkStealing(me, self.loads, self.runner, router.pace)
@@ -225,11 +227,8 @@ class Scheduler:
         runner = self.runner
         replicator = self.replicator
         match event:
-            case Draining(until=until):
-                return runner.drain(until, now)
-            case DrainChanged(drained=drained):
-                runner.set_draining(drained)
-                return []
+            case Draining() | DrainChanged() | OutagesChanged():
+                return self._on_maintenance(event, now)
             case StatementAccepted() | RosterLoaded():
                 self._learn(event)
                 return []
@@ -262,6 +261,18 @@ class Scheduler:
         results = self.sink.restore(rows, self._me)
         effects = [*results, *replicated, *self.coordinator.restore(rows, now)]
         return [*effects, *self.host.delete_restored(now)] if self.host else effects
+
+    def _on_maintenance(
+        self, event: Draining | DrainChanged | OutagesChanged, now: Instant
+    ) -> list[Effect]:
+        match event:
+            case Draining(until=until):
+                return self.runner.drain(until, now)
+            case DrainChanged(drained=drained):
+                self.runner.set_draining(drained)
+                return []
+            case OutagesChanged():
+                return self.runner.on_outages_changed(now)
 
     def _on_order(
         self, event: JobSubmitted | JobRetried | JobCancelled | JobForgotten, now: Instant

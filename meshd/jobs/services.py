@@ -116,8 +116,9 @@ class Tenure:
     """The reason why this tenure began.
 
     It is "begun" for a new service, "restarted" after a restart of the managing node, "left" if the
-    previous satellite left the region, "draining" if it was drained, "silent" if it became
-    unavailable between two turns, or else the error code of the turn that failed.
+    previous satellite left the region, "draining" if it was drained, "outage" if it has a planned
+    outage, "silent" if it became unavailable between two turns, or else the error code of the turn
+    that failed.
     """
 
 
@@ -318,6 +319,8 @@ class Services:
             effects += self._drop_standby(service)
             if service.why == "left" and self._is_drained(service.row.node):
                 service.why = "draining"
+            elif service.why == "left" and self._meets_outage(service, service.row.node, now):
+                service.why = "outage"
             elif service.why == "left" and self._should_still_serve(service, now):
                 service.why = "silent"
         service.taken = min(len(service.requests), 1 if service.one_by_one else TAKEN_MAX)
@@ -454,6 +457,16 @@ class Services:
         member = None if node is None else self._router.members.get(node)
         return member is not None and DRAINED in member.presence.features
 
+    def _meets_outage(self, service: Service, node: NodeId | None, at: Instant) -> bool:
+        """Return whether a turn that starts at `at` could run into a planned outage of a node."""
+        spec = service.row.spec
+        outages = self._router.outages
+        if node is None or node not in outages.schedules:
+            return False
+        expected_ns = self._scheduler.coordinator.broker.expect(spec, spec.shards[0])
+        turn_ns = max(_turn_end(service, at) - at, expected_ns + TURN_MARGIN_NS)
+        return outages.obstacle(node, at, turn_ns) is not None
+
     def _should_still_serve(self, service: Service, now: Instant) -> bool:
         """Return whether the plan keeps the last serving node over the region for another turn."""
         node = service.row.node
@@ -469,6 +482,7 @@ class Services:
         nodes = [candidate.node for candidate in candidates]
         ineligible = self._constraints.permanent_reasons(spec, nodes)
         nodes = [node for node in nodes if node not in ineligible]
+        nodes = [node for node in nodes if not self._meets_outage(service, node, at)]
         region = spec.placement.region
         if region is None:
             return dict.fromkeys(nodes, now + AHEAD_NS + MINUTE)
@@ -483,7 +497,9 @@ class Services:
         site = satellite_site(self._router, node)
         if plan is None or site is None:
             return None
-        return coverage_of(plan, region).until(site, at)
+        until = coverage_of(plan, region).until(site, at)
+        stops_at = self._router.outages.work_ends_at(node, at)
+        return until if until is None or stops_at is None else min(until, max(at, stops_at))
 
     # --- jobs and files -------------------------------------------------------------------------
 

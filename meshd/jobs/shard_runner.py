@@ -37,6 +37,7 @@ from meshd.power.solar_supply import AMPLE_POWER, UNFORESEEN_NS
 from meshd.power.spacecraft import Spacecraft
 from meshd.power.supply import Mains, PowerSupply
 from meshd.routing.local_health import LocalHealth
+from meshd.routing.outages import Outages
 from meshd.trust.trust import Trust
 from protocols.bounds import SHARDS_RENEWED_MAX
 from protocols.job import (
@@ -91,6 +92,9 @@ RELEASED_TRIPS = 4
 They are the report, the request for the output, the output, and the release.
 """
 
+OUTAGE_RETRY_NS = 5 * SECOND
+"""Time for which a shard that was declined for an outage stays away, as that may be cancelled."""
+
 MEGABYTE = 1 << 20
 """Number of bytes in the "MB" of a job's memory and output limits (one mebibyte)."""
 
@@ -133,9 +137,11 @@ class ShardRunner:
         revision: int = REVISION,
         accepts_batches: Callable[[NodeId], bool] = lambda node: False,
         platform: Callable[[], str] = str,
+        outages: Outages | None = None,
     ) -> None:
         self._platform = platform
         """Returns this node's platform for Python wheels, or "" if it has none."""
+        self._outages = outages or Outages(me)
         self._accepts_batches = accepts_batches
         self._unreported: list[tuple[HeldShard, WorkReceipt | None, bytes | None]] = []
         """Ended shards waiting to be reported together, each with its receipt and small output."""
@@ -182,6 +188,8 @@ class ShardRunner:
         """
         code = self._refusal(scheduler, probe.kind)
         schedule = self.schedule
+        if not code and self._outages.obstacle(self._me, now, probe.work_ns):
+            code = "outage"
         begins = None if code else self.supply.earliest(probe.work_ns, now)
         if begins is None:
             begins = now
@@ -211,6 +219,9 @@ class ShardRunner:
         if code := self._refusal(scheduler, offer.kind):
             return [self._messenger.send(scheduler, Decline(*lease, code), now)]
         expected_ns = expected_run_ns(offer)
+        if self._outages.obstacle(self._me, now, expected_ns):
+            decline = Decline(*lease, "outage", now + OUTAGE_RETRY_NS)
+            return [self._messenger.send(scheduler, decline, now)]
         begins = self.supply.earliest(expected_ns, now)
         if begins is None or now < begins > offer.ends_at - expected_ns:
             late = Decline(*lease, self.supply.shortage, begins or now + UNFORESEEN_NS)
@@ -394,6 +405,34 @@ class ShardRunner:
                 effects += self._drop(lease, now)
         return effects
 
+    def _make_way(self, now: Instant) -> list[Effect]:
+        """Hand back the shards that cannot finish before this node's next planned outage.
+
+        A running shard that saves checkpoints stays until the last moment, because its progress is
+        not lost. Any other leaves as soon as it is known to be too long.
+        """
+        stops_at = self._outages.work_ends_at(self._me, now)
+        if stops_at is None:
+            return []
+        effects: list[Effect] = []
+        for lease, shard in list(self.held.items()):
+            run_ns = round(expected_run_ns(shard.offer) / shard.speed)
+            if shard.state is RunState.RUNNING:
+                ends_at = now if shard.offer.limits.checkpoint_s else shard.since + run_ns
+                must_go = max(now, ends_at) >= stops_at
+            else:
+                is_late = self._outages.obstacle(self._me, now, run_ns) is not None
+                must_go = is_late and shard.state is not RunState.DONE
+            if must_go:
+                decline = Decline(*lease, "outage", now + OUTAGE_RETRY_NS)
+                effects += self._drop(lease, now)
+                effects.append(self._messenger.send(shard.scheduler, decline, now))
+        return effects
+
+    def on_outages_changed(self, now: Instant) -> list[Effect]:
+        """Hand back the shards that an outage would interrupt, and start others in their slots."""
+        return self._start(now) if self._me in self._outages.schedules else []
+
     def beacon(self, now: Instant, gap_ns: Duration = BEACON_GAP_NS) -> list[Effect]:
         """Publish the node's current load if a beacon is due. Call this after every event."""
         return self.beacon_publisher.update(self.current_load(now), now, gap_ns)
@@ -474,7 +513,7 @@ class ShardRunner:
                 del self._fetching[lease]
                 shard.state = RunState.QUEUED
                 self.schedule.ready(lease, now)
-        effects: list[Effect] = []
+        effects = self._make_way(now)
         for lease in self.schedule.start(now, lambda lease: self._affords(lease, now)):
             shard = self.held[lease]
             shard.state = RunState.RUNNING

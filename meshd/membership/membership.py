@@ -5,7 +5,8 @@ publishing a newer presence statement. The issue time of a node's latest presenc
 which serves as SWIM's incarnation number.
 
 Unlike in SWIM, silence counts only while a link should be up, and there is no suspicion timeout: a
-suspect is declared dead ("gone") as soon as no route leads to it.
+suspect is declared dead ("gone") as soon as no route leads to it. A node is not suspected during an
+outage that it has announced.
 """
 
 from __future__ import annotations
@@ -23,6 +24,7 @@ from meshd.core import (
     LinkReady,
     NodeForgotten,
     Note,
+    OutagesChanged,
     PlanLoaded,
     Publish,
     RosterLoaded,
@@ -191,8 +193,8 @@ class Membership:
                     peers = self._router.tagged(link.peer for link in standing)
                     self._expect(peers, now + RETURN_NS, restored=True)
                 return self._review_suspects(now)
-            case PlanLoaded() | RosterLoaded():
-                return self._review_suspects(now)
+            case PlanLoaded() | RosterLoaded() | OutagesChanged():
+                return self._review_suspects(now) + self._review_outages(event, now)
             case Started():
                 self._started_at = now
                 return []
@@ -249,10 +251,12 @@ class Membership:
     def _publish_suspicions(self, now: Instant) -> list[Effect]:
         """Recompute which neighbours this node suspects, and publish the set if it has changed."""
         self._drop_excused(now)
+        away = self._postpone_for_outages(now)
         suspects = {
             tag_of(node): epoch
             for node, missing in self._missing.items()
-            if (epoch := self._epoch(node)) is not None
+            if node not in away
+            and (epoch := self._epoch(node)) is not None
             and self._verdicts.get(node) != "left"
             and (missing.suspect_at <= now or self._is_confirmed(node, epoch, now))
         }
@@ -262,6 +266,16 @@ class Membership:
             return []
         self._own_suspicions = suspects
         return [Publish(report_of(suspects), SUSPICIONS_TTL_NS)]
+
+    def _postpone_for_outages(self, now: Instant) -> set[NodeId]:
+        """Postpone new suspicions that a planned outage explains, and return those nodes."""
+        away = set()
+        for node, missing in self._missing.items():
+            until = self._router.outages.excused_until(node, now)
+            if until and tag_of(node) not in self._own_suspicions:
+                missing.suspect_at = until
+                away.add(node)
+        return away
 
     def _drop_excused(self, now: Instant) -> None:
         """Stop expecting neighbours that have refuted a suspicion and whose contact has since
@@ -362,6 +376,14 @@ class Membership:
             self._review_at = now + REVIEW_NS
         return effects
 
+    def _review_outages(self, event: Event, now: Instant) -> list[Effect]:
+        """Recompute the suspicions and verdicts that a change of planned outages can affect."""
+        if not isinstance(event, OutagesChanged):
+            return []
+        others = sorted(self._router.outages.schedules.keys() - {self._me})
+        reviews = [effect for node in others for effect in self._review(node, now)]
+        return [*self._publish_suspicions(now), *reviews]
+
     def _review(self, node: NodeId, now: Instant) -> list[Effect]:
         before = self._verdicts.get(node)
         verdict = self._new_verdict(node, now)
@@ -386,6 +408,8 @@ class Membership:
             return None
         if node in suspecting:
             return "left"
+        if node not in self._verdicts and self._router.outages.is_away(node, now):
+            return None  # its accusers have not heard of the outage, or run an earlier release
         if accusers and accusers <= suspecting:
             self._accusers[node] = suspecting
             return "gone"

@@ -103,6 +103,7 @@ class PlacementConstraints:
         """
         spec = request.spec
         checks = [*self._fixed_checks(spec), *self._position_checks(spec.placement)]
+        checks += [self._outage] if self._router.outages.schedules else []
         reasons: dict[NodeId, str] = {}
         for candidate in candidates if checks else ():
             start = now + _begin_ns(candidate)
@@ -174,6 +175,14 @@ class PlacementConstraints:
             yield self._over(plan, coverage_of(plan, spec.region))
         if spec.sunlit:
             yield self._sunlit(plan)
+
+    def _outage(self, node: NodeId, start: Instant, end: Instant) -> str:
+        """Check that a run would not meet a planned outage of its node."""
+        outage = self._router.outages.obstacle(node, start, end - start)
+        if outage is None:
+            return ""
+        period = f"from {format_time(outage.begin)} until {format_time(outage.finish)}"
+        return f"it has a planned outage {period}"
 
     def _features(self, wanted: frozenset[str]) -> Check:
         def check(node: NodeId, start: Instant, end: Instant) -> str:

@@ -36,6 +36,7 @@ TAGS: dict[type, str] = {
     core.SkyRulesChanged: "SkyRulesChanged",
     core.ModelsChanged: "ModelsChanged",
     core.Leaving: "Leaving",
+    core.OutagesChanged: "OutagesChanged",
     core.ShardFinished: "ShardFinished",
     core.ShardLogged: "ShardSaid",
     core.ShardCheckpointed: "ShardSaved",

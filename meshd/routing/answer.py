@@ -321,6 +321,7 @@ def predict_links(
     name: str,
     span: tuple[Instant, Instant],
     advance: Callable[[float], None],
+    revise: Callable[[ContactPlan], ContactPlan] = lambda plan: plan,
 ) -> list[LinkAnswer]:
     """List the contacts of the site `name` over a span of any length, in bounded memory.
 
@@ -329,6 +330,7 @@ def predict_links(
 
     Args:
         advance: Called after each chunk with the fraction of the span that is done.
+        revise: Applied to the plan of each chunk, for example to remove planned outages.
     """
     start, end = span
     lasers = sky.kinds[sky.index_of(name)] == "satellite"
@@ -337,7 +339,8 @@ def predict_links(
     ending: dict[tuple[str, str, str], int] = {}
     for begin in range(start, end, step):
         window = begin, min(begin + step, end)
-        for row in plan_links(build_plan(sky, policy, *window, lasers=lasers), name, *window):
+        plan = revise(build_plan(sky, policy, *window, lasers=lasers))
+        for row in plan_links(plan, name, *window):
             place = ending.pop((row.a, row.b, row.begin), len(rows))
             rows[place : place + 1] = [_joined(rows[place], row) if place < len(rows) else row]
             if row.finish == format_time(window[1]):

@@ -25,6 +25,7 @@ from meshd.core import (
     LivenessHinted,
     NodeForgotten,
     NodeLocated,
+    OutagesChanged,
     PathFound,
     PlanLoaded,
     Publish,
@@ -40,6 +41,7 @@ from meshd.core.roster import EMPTY_ROSTER, Member, Roster
 from meshd.routing.link_load import LinkLoad
 from meshd.routing.local_health import LocalHealth
 from meshd.routing.node_index import NodeIndex, SiteDirectory, TagDirectory, index_roster, pairs_of
+from meshd.routing.outages import Outages
 from meshd.routing.overlay import Overlay
 from meshd.routing.route_cache import DeadLinks, Delays, RouteCache
 from meshd.routing.table import TableRequest
@@ -140,7 +142,9 @@ class Router(ABC):
         Timeouts that allow for software delays are multiplied by it.
         """
         self.plan: ContactPlan | None = None
-        """The contact plan, or None if there is none, as in a lattice."""
+        """The contact plan without planned outages, or None if there is none, as in a lattice."""
+        self._loaded_plan: ContactPlan | None = None
+        self.outages = Outages(me, pace)
         self.plan_ids = ("", "")
         """The constellation digest and the link policy code by which links are predicted."""
         self._members: dict[NodeId, Member] = {}
@@ -173,9 +177,8 @@ class Router(ABC):
                 be gossiped.
         """
         match event:
-            case PlanLoaded(plan=plan):
-                self.plan = plan
-                self.plan_ids = (plan.sky_digest, plan.policy_code)
+            case PlanLoaded() | OutagesChanged():
+                self._update_plan(event)
             case RosterLoaded(roster=roster):
                 self._load_roster(roster)
             case StatementAccepted(author=author, body=Presence() as presence):
@@ -213,6 +216,13 @@ class Router(ABC):
         if verdict != "alive":
             self._verdicts[node] = verdict
         return self._routes_changed() if "gone" in (before, verdict) else []
+
+    def _update_plan(self, event: PlanLoaded | OutagesChanged) -> None:
+        """Apply the known outages to the contact plan that was loaded last."""
+        if isinstance(event, PlanLoaded):
+            self._loaded_plan = event.plan
+            self.plan_ids = (event.plan.sky_digest, event.plan.policy_code)
+        self.plan = self._loaded_plan and self.outages.applied_to(self._loaded_plan)
 
     def _load_roster(self, roster: Roster) -> None:
         others = [member for member in self._members.values() if not roster.agrees(member)]
@@ -321,7 +331,9 @@ class Router(ABC):
             down = [(n, peer) for n, s in states.items() for peer in self._tags.resolve(s.down)]
             standing = {
                 vertex[node]: tuple(
-                    (vertex[peer], delay) for peer, delay in self._tags.ends(state.standing)
+                    (vertex[peer], delay)
+                    for peer, delay in self._tags.ends(state.standing)
+                    if not self._is_out(node) and not self._is_out(peer)
                 )
                 for node, state in sorted(states.items())
                 if state.standing and node in vertex
@@ -333,6 +345,11 @@ class Router(ABC):
                 standing=standing,
             )
         return self._overlay
+
+    def _is_out(self, node: NodeId) -> bool:
+        """Return whether routes currently avoid all links of a node, for a planned outage."""
+        outages = self.outages
+        return node in outages.schedules and outages.is_avoided(node, outages.changed_at)
 
     # --- nodes and sites ------------------------------------------------------------------------
 

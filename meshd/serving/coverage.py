@@ -113,7 +113,9 @@ class CoverageReader:
         return PlaceCoverage({node: 0 for node in nodes if self._is_able(node, excluded)}, {})
 
     def is_drained(self, node: NodeId | None) -> bool:
-        """Return whether a node has announced that it is drained."""
+        """Return whether a node has announced that it is drained, or is about to have an outage."""
+        if self._router.outages.is_leaving(node):
+            return True
         member = None if node is None else self._router.members.get(node)
         return member is not None and DRAINED in member.presence.features
 
@@ -123,6 +125,8 @@ class CoverageReader:
         """
         member = self._router.members.get(node)
         if member is None or node in excluded or node in self._router.suspects:
+            return False
+        if self._router.outages.is_leaving(node):
             return False
         idle = member.presence.idle
         offers = idle is not None and idle.slots > 0 and (node == self._me or "onnx" in idle.kinds)

@@ -25,6 +25,7 @@ from protocols.certificate import (
     decode_certificate,
 )
 from protocols.errors import MeshError, ProtocolError
+from protocols.outage import OutageSchedule
 from protocols.record import CarriedStatement, Orbit, Presence, Statement, Verifier
 from protocols.types import Instant, NodeId
 
@@ -178,6 +179,8 @@ class Trust:
         body = statement.body
         if isinstance(body, Orbit):
             self._check_orbit(author, body, now)
+        elif isinstance(body, OutageSchedule):
+            self.check_schedule(author, body, now)
         elif isinstance(body, Revocations):
             if not self.policy.trusts(author):
                 raise ProtocolError("not-trusted", f"{author} is not a trusted operator")
@@ -195,6 +198,24 @@ class Trust:
             raise ProtocolError(UNKNOWN, f"{author} has not shown its certificate")
         elif code := invalid_reason(self._certificates[author], now, self._revoked):
             raise ProtocolError(code, f"the certificate of {author} is not valid")
+
+    def check_schedule(self, author: NodeId, schedule: OutageSchedule, now: Instant) -> None:
+        """Check that an outage schedule comes from the node that it is about, or its operator.
+
+        An open mesh has no operators, so any node acts as one, as it does for orbital elements.
+
+        Raises:
+            ProtocolError: The schedule is invalid, or `author` may not publish it.
+        """
+        is_empty = any(outage.finish <= outage.begin for outage in schedule.outages)
+        if is_empty or schedule.version > now + AHEAD_MAX_NS:
+            raise ProtocolError("bad-time", "an outage schedule has an impossible time")
+        if self.policy.open:
+            return
+        certificate = self._valid_certificate(schedule.certificate, schedule.node, now)
+        if author not in (schedule.node, certificate.operator) or certificate.site != schedule.site:
+            message = f"only {schedule.node} itself or its operator may plan its outages"
+            raise ProtocolError("not-entitled", message)
 
     def _check_orbit(self, author: NodeId, orbit: Orbit, now: Instant) -> None:
         """Check that orbital elements are plausible and that `author` is entitled to publish them.

@@ -20,11 +20,13 @@ from meshd.node import work_at
 from meshd.power.spacecraft import spacecraft_named
 from meshd.sky import parse_duration
 from protocols.errors import InputError
+from protocols.outage import PlannedOutage
 from protocols.types import Instant
 from sim.drivers.mesh import Mesh
 from sim.drivers.packet_worlds import PacketWorld, PathWorld, PlannedCensus, PlannedWorld, packet_of
 from sim.engine.planned_links import is_predictable
 from sim.engine.trace import TraceSink
+from sim.faults.announcements import announce_outage
 from sim.lazy_world import LazyWorld
 from sim.outcomes.lazy_census import LazyCensus
 from sim.outcomes.outcome import WHOLE_PEAK_COUNTER, Outcome, PacketOutcome, Sample
@@ -32,6 +34,7 @@ from sim.outcomes.recorder import job_outcome
 from sim.outcomes.samples import NodeCensus, TrafficSampler, link_totals, samples_of
 from sim.scenario.actions import (
     Action,
+    Announce,
     Heal,
     Kill,
     NodeSelector,
@@ -92,7 +95,8 @@ class NodeMesh:
             Restart: lambda action: self._each(action.nodes, self._restart),
             Partition: self._partition,
             Heal: self._heal,
-            Outage: lambda action: self._cut_off(self._out | set(as_names(action.nodes))),
+            Outage: self._outage,
+            Announce: self._announce,
             Restore: lambda action: self._cut_off(self._out - set(as_names(action.nodes))),
             **self.world.injector.table,
             Recover: self._recover,
@@ -209,6 +213,18 @@ class NodeMesh:
     def _recover(self, action: Recover) -> None:
         self._out.clear()
         self.world.recover()
+
+    def _outage(self, action: Outage) -> None:
+        if action.warning:
+            message = "an outage that begins now can have no warning: do `announce` beforehand"
+            raise InputError("unsupported-action", message)
+        self._cut_off(self._out | set(as_names(action.nodes)))
+
+    def _announce(self, action: Announce) -> None:
+        begin = self.now + parse_duration(action.warning)
+        outage = PlannedOutage(begin, begin + parse_duration(action.lasting))
+        for name in as_names(action.nodes):
+            self.world.schedule(self.now, announce_outage, (self.world, name, outage))
 
     def _cut_off(self, names: set[str]) -> None:
         self._out = names

@@ -121,7 +121,7 @@ class PacketNode(Node):
 
         The scheduler is included because it publishes a load beacon after a restart.
         """
-        machines = self.trust, self.router, self.membership, self.neighbours
+        machines = self.trust, self.router.outages, self.router, self.membership, self.neighbours
         return (*machines, self.forwarder, self.gossip, self.scheduler)
 
     def adopt(self, packet: Packet, to: NodeId, sent_at: Instant, hop_ns: Duration) -> None:

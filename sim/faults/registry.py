@@ -144,6 +144,14 @@ def _brief_outage(rng: Random, scope: FaultScope) -> list[Action]:
     return [Outage(nodes=nodes, at=_at(rng, scope), lasting=_for(rng, 5.0))]
 
 
+def _announced_outage(rng: Random, scope: FaultScope) -> list[Action]:
+    """Generate an outage whose warning may be too short for the mesh to prepare fully."""
+    at_s = rng.uniform(scope.begin_s, scope.finish_s)
+    warning = format_seconds(rng.uniform(0.5, at_s - 1))
+    at = format_seconds(at_s)
+    return [Outage(nodes=_one(rng, scope), at=at, lasting=_for(rng, 5.0), warning=warning)]
+
+
 def _several_die(rng: Random, scope: FaultScope) -> list[Action]:
     return [Kill(nodes=_some(rng, scope), at=_at(rng, scope), lasting=_for(rng))]
 
@@ -268,6 +276,9 @@ FAULTS: dict[str, Fault] = {
     )
 }
 """The faults that can be injected into any mesh, by name."""
+
+ANNOUNCED_OUTAGE = Fault("announced outage", _announced_outage)
+"""An outage that its node announces beforehand; sampled separately from `FAULTS`."""
 
 CREDENTIAL_LIES: dict[str, Fault] = {
     f"{lie} word": Fault(f"{lie} word", _lie(lie)) for lie in get_args(CredentialLie)

@@ -16,6 +16,7 @@ from meshd.sky.timescale import parse_duration
 from protocols.types import SECOND
 from sim.engine.random_streams import random_stream
 from sim.faults.registry import (
+    ANNOUNCED_OUTAGE,
     CREDENTIAL_LIES,
     FAULTS,
     IDENTITY_LIES,
@@ -61,7 +62,7 @@ def generate_scenario(seed: int) -> GeneratedScenario:
     if operators:
         timeline += _lies(operators_rng, scope, CREDENTIAL_LIES, faults)
     timeline += _lies(random_stream(seed, "deceits"), scope, IDENTITY_LIES, faults)
-    timeline += _services(random_stream(seed, "services"), mesh)
+    timeline += _services(random_stream(seed, "services"), mesh) + _outages(seed, scope, faults)
     craft = random_stream(seed, "craft").choice(("none", "none", "none", mesh.craft))
     if craft != "none":
         timeline += _overruns(random_stream(seed, "overruns"), scope)
@@ -131,6 +132,15 @@ def _lies(
         timeline += lies[name].draw(rng, scope)
         faults[name] += 1
     return timeline
+
+
+def _outages(seed: int, scope: FaultScope, faults: Counter[str]) -> list[Action]:
+    """Generate two to five announced outages for one seed in sixteen; count them in `faults`."""
+    if seed % 16 != 5:
+        return []
+    rng = random_stream(seed, "outages")
+    faults[ANNOUNCED_OUTAGE.name] = count = rng.randint(2, 5)
+    return [action for _ in range(count) for action in ANNOUNCED_OUTAGE.draw(rng, scope)]
 
 
 def _packets(rng: Random, mesh: RandomTopology) -> tuple[PacketFlow, ...]:

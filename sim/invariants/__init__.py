@@ -21,6 +21,7 @@ from sim.invariants.jobs import (
 )
 from sim.invariants.letters import LetterDelivery
 from sim.invariants.membership import DetectorAccuracy
+from sim.invariants.outages import OutagePlanning
 from sim.invariants.packets import CustodyConservation, ForwardingRules, SourceAuthenticity
 from sim.invariants.records import RecordAuthorization, RecordMonotonicity
 from sim.invariants.replication import ReplicationSafety
@@ -34,6 +35,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     RecordMonotonicity,
     RecordAuthorization,
     DetectorAccuracy,
+    OutagePlanning,
     LeaseSafety,
     ChildResults,
     ReplicationSafety,

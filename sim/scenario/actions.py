@@ -169,8 +169,26 @@ class Outage(_TemporaryNodeAction, frozen=True, kw_only=True, tag="outage"):
     This models bad weather at a ground station, or a satellite's loss of attitude control.
     """
 
+    warning: str = ""
+    """Time by which each node announces its outage beforehand, as `meshd outage add` does.
+
+    It requires `for`. If empty, the outage is not announced.
+    """
+
     def undo(self) -> Restore:
         return Restore(nodes=self.nodes)
+
+
+class Announce(_NodeAction, frozen=True, kw_only=True, tag="announce"):
+    """An action with which each selected node that is running announces a planned outage.
+
+    The key `warning` of `outage` adds this action. Alone, it does not isolate the nodes.
+    """
+
+    warning: str
+    """Time from the announcement until the outage begins."""
+    lasting: str = msgspec.field(name="for")
+    """Duration of the outage (TOML key `for`)."""
 
 
 class Restore(_NodeAction, frozen=True, kw_only=True, tag="restore"):
@@ -373,6 +391,7 @@ Action: TypeAlias = (
     | Partition
     | Heal
     | Outage
+    | Announce
     | Restore
     | Cut
     | Mend

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from sim.scenario.actions import (
     Action,
+    Announce,
     Backup,
     Behave,
     ClearDisk,
@@ -13,6 +14,7 @@ from sim.scenario.actions import (
     Falsify,
     FillDisk,
     Kill,
+    Outage,
     Partition,
     Rollback,
     Serve,
@@ -55,6 +57,8 @@ def unsupported_reason(action: Action, driver: str) -> str:
     if driver == "heap":
         return ""
     match action:
+        case Announce() | Outage() if action.warning:
+            return f"its daemons announce outages only through their control sockets{_HEAP}"
         case Kill(torn=True):
             return f"`torn` commits need a modelled disk{_HEAP}"
         case Partition(one_way=True) | Cut(one_way=True):

@@ -32,7 +32,7 @@ QUICK_ACTIONS = (
     *(actions.Start, actions.Kill, actions.Restart, actions.Recover),
     *(actions.Partition, actions.Heal, actions.Outage, actions.Restore, actions.Cut, actions.Mend),
     *(actions.Disturb, actions.Calm, actions.Pause, actions.Slow, actions.Resume, actions.Skew),
-    *(actions.Swallow, actions.Behave),
+    *(actions.Swallow, actions.Behave, actions.Announce),
 )
 """The action types that the fast modes, `packets` and `paths`, support.
 

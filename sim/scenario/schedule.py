@@ -13,9 +13,11 @@ from protocols.types import SECOND, Instant
 from sim.engine.random_streams import random_stream
 from sim.scenario.actions import (
     Action,
+    Announce,
     Cut,
     Mend,
     NodeSelector,
+    Outage,
     Ping,
     Post,
     Recover,
@@ -24,6 +26,7 @@ from sim.scenario.actions import (
     TemporaryAction,
 )
 from sim.scenario.draws import DRAWN_PLANE, drawn_pairs, drawn_plane
+from sim.scenario.errors import ScenarioError
 from sim.scenario.node_selection import select_nodes
 from sim.scenario.schema import LetterFlow, NodePair, PacketFlow, Scenario
 from sim.scenario.topology import Topology
@@ -69,6 +72,9 @@ def schedule_of(scenario: Scenario, topology: Topology, seed: int) -> tuple[Sche
     for index, action in enumerate(scenario.timeline):
         resolved = _resolve_drawn(action, topology, seed, f"timeline[{index}]")
         at = scenario.start + parse_duration(action.at)
+        if isinstance(resolved, Outage) and resolved.warning:
+            steps.append(_announcement(resolved, at, f"timeline[{index}].warning"))
+            resolved = msgspec.structs.replace(resolved, warning="")
         steps.append(ScheduledAction(at, resolved))
         if isinstance(resolved, get_args(TemporaryAction)) and resolved.lasting:
             steps.append(ScheduledAction(at + parse_duration(resolved.lasting), resolved.undo()))
@@ -77,6 +83,18 @@ def schedule_of(scenario: Scenario, topology: Topology, seed: int) -> tuple[Sche
         steps.append(ScheduledAction(at, Recover()))
         steps.append(ScheduledAction(at + parse_duration(scenario.liveness.within), Settled()))
     return tuple(sorted(steps, key=lambda step: step.at))
+
+
+def _announcement(outage: Outage, at: Instant, where: str) -> ScheduledAction:
+    """Return the announcement that the `warning` of an outage at time `at` asks for."""
+    warning_ns = parse_duration(outage.warning)
+    if not outage.lasting:
+        raise ScenarioError('an announced outage needs a length, such as for = "10m"', where)
+    if warning_ns > parse_duration(outage.at):
+        message = f"the warning would come before the start: set at to {outage.warning} or later"
+        raise ScenarioError(message, where)
+    action = Announce(nodes=outage.nodes, warning=outage.warning, lasting=outage.lasting)
+    return ScheduledAction(at - warning_ns, action)
 
 
 def resolve_nodes(action: Action, known: Sequence[str] | Sky, where: str = "") -> Action:

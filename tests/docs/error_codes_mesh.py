@@ -477,6 +477,26 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The file is not a valid conjunction data message.",
             "Fix the line that the message names.",
         ),
+        "bad-outage": (
+            "A planned outage is empty, in the past, too far ahead, or impossible for its node.",
+            "Correct `--at`, `--for` or the option that the message names.",
+        ),
+        "outages-full": (
+            "The node has the maximum number of planned outages.",
+            "Cancel one, or wait until one has ended.",
+        ),
+        "unknown-outage": (
+            "No planned outage has this id or belongs to this node.",
+            "List them with `meshd outage ls`.",
+        ),
+        "outage": (
+            "The node declined or returned a shard because of its planned outage.",
+            "Nothing: the shard is placed on another node.",
+        ),
+        "not-scheduled": (
+            "`meshd conjunctions --schedule` could not plan some of the outages.",
+            "Read the notes of the failed rows, and run the command again.",
+        ),
         "no-radius": (
             "A conjunction data message does not give the size of its objects.",
             "Give the sum of their radii with `--radius-m`.",
@@ -533,7 +553,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Wait until one takes effect.",
         ),
         "not-entitled": (
-            "The node is not authorized to publish elements for this satellite.",
+            "The node is not authorized to publish elements or outages for this satellite.",
             "Have an operator sign them, or certify the node for the role `elements`.",
         ),
     },

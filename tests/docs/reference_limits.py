@@ -260,6 +260,9 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
     "Constellations and routes": (
         Limit("satellites in a constellation", "meshd.sky:SATELLITES_MAX", "", "bad-shell"),
         Limit("distance of a screening", "meshd.conjunctions:DISTANCE_KM_MAX", "km", "usage"),
+        Limit("planned outages of one node", "protocols:OUTAGES_MAX", "", "outages-full"),
+        Limit("reason for an outage", "protocols:REASON_BYTES_MAX", "bytes", "bad-outage"),
+        Limit("nodes with planned outages", "meshd.routing:SCHEDULES_MAX", ""),
         Limit("period of a screening", "meshd.conjunctions:SCREENING_DAYS_MAX", "days", "usage"),
         Limit(
             "element sets in one file", "meshd.sky:CATALOG_ELEMENTS_MAX", "", "catalog-too-large"

@@ -82,6 +82,8 @@ CAUGHT_AT = {
     "neighbours-not-certified": 47,
     "sources-not-authenticated": 10,
     "marks-without-content": 19,
+    "work-during-outage": 85,
+    "outages-ignored": 85,
 }
 """A seed that quickly violates an invariant, for each mutant. `make mutants` searches 200 seeds."""
 

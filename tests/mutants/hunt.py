@@ -14,6 +14,7 @@ import tests.mutants.jobs
 import tests.mutants.letters
 import tests.mutants.membership
 import tests.mutants.packets
+import tests.mutants.planned_outages
 import tests.mutants.records
 import tests.mutants.replication
 import tests.mutants.services

@@ -18,6 +18,7 @@ from meshd.daemon.context import DaemonContext
 from protocols.bounds import RECORDS_MAX
 from protocols.certificate import Revocations
 from protocols.errors import InputError, MeshError
+from protocols.outage import OutageSchedule
 from protocols.record import Orbit, Record, verify
 
 ANSWER_S = 10.0
@@ -63,8 +64,9 @@ class RecordsApi:
             entry = decode_entry(_record.decode(data))
         except msgspec.DecodeError as error:
             raise InputError("bad-record", f"a record cannot be read: {error}") from None
-        if not isinstance(entry.statement.body, Revocations | Orbit):
-            raise InputError("bad-record", "only revocations and orbital elements can be loaded")
+        if not isinstance(entry.statement.body, Revocations | Orbit | OutageSchedule):
+            message = "only revocations, orbital elements and outage schedules can be loaded"
+            raise InputError("bad-record", message)
         verify(entry.record, entry.statement, self._context.verifier)
         code = self._node.trust.refusal(entry.statement, self._context.clock.now())
         if code:

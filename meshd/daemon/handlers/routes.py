@@ -127,8 +127,9 @@ class RoutesApi:
         """Predict one site's contacts over a span that is too long for a full contact plan."""
         async with self._building:
             source = await trio.to_thread.run_sync(source.over, *span)
+            revise = self._node.router.outages.applied_to
             rows = await trio.to_thread.run_sync(
-                predict_links, source.sky, source.policy, name, span, _check_cancelled
+                predict_links, source.sky, source.policy, name, span, _check_cancelled, revise
             )
         return [PredictedContact(**link_json(row, name, format_time(now))) for row in rows]
 
@@ -385,7 +386,8 @@ class RoutesApi:
             raise NotFound("no-plan", message)
         async with self._building:
             source = await self._source_over(self._source, start, end)
-            return await trio.to_thread.run_sync(build_plan, source.sky, source.policy, start, end)
+            plan = await trio.to_thread.run_sync(build_plan, source.sky, source.policy, start, end)
+        return self._node.router.outages.applied_to(plan)
 
     async def _source_over(self, source: PlanSource, start: Instant, end: Instant) -> PlanSource:
         if self._lattice is None:

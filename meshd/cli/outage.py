@@ -1,0 +1,150 @@
+"""The `meshd outage` commands, which announce interruptions so that the mesh plans around them."""
+
+from __future__ import annotations
+
+import base64
+import os
+from pathlib import Path
+from typing import Annotated, Any, TypeAlias
+
+import msgspec
+import typer
+
+from meshd.adapters.terminal import print_json, print_status, print_warning
+from meshd.cli.operator import FOLDER_VARIABLE, folder_of, publish_records
+from meshd.cli.output import Home, Json, print_table
+from meshd.client.connection import Client
+from protocols.errors import NotFound
+from protocols.outage import SCHEDULE_TTL_NS, OutageSchedule
+
+Operator: TypeAlias = Annotated[
+    Path | None,
+    typer.Option(
+        "--operator",
+        help="Folder with the key of the node's operator, who then signs the change. "
+        f"Default: ${FOLDER_VARIABLE}, or else the daemon signs.",
+    ),
+]
+
+
+def add(
+    node: Annotated[str, typer.Argument(metavar="NODE", help="Name, site or id of the node.")],
+    at: Annotated[
+        str,
+        typer.Option(
+            "--at",
+            metavar="TIME",
+            help="Start of the outage: 2026-06-28T12:00:00Z, or +5m from now.",
+        ),
+    ],
+    duration: Annotated[
+        str, typer.Option("--for", metavar="DURATION", help="Length of the outage, such as 10m.")
+    ],
+    lasers_only: Annotated[
+        bool,
+        typer.Option(
+            "--lasers-only",
+            help="Keep the satellite's links to the ground, and its standing links.",
+        ),
+    ] = False,
+    reason: Annotated[str, typer.Option("--reason", help="Text to list with the outage.")] = "",
+    operator: Operator = None,
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Announce that a node will be out of service.
+
+    Routes, jobs, services and served models move away beforehand, and the node is not taken for
+    dead. Announce an outage at least a minute ahead. In a mesh with operators, only the node itself
+    or its operator may do so.
+
+    Example: meshd outage add iridium-2-3 --at +5m --for 10m --reason upgrade
+    """
+    request = {"at": at, "duration": duration, "lasers_only": lasers_only, "reason": reason}
+    change = change_outages(Client(home), "/v1/outages", operator, node=node, **request)
+    (outage,) = change["outages"]
+    if json:
+        print_json(outage | {"changed": change["changed"]})
+    else:
+        print_status(f"{'planned' if change['changed'] else 'already planned'}: {describe(outage)}")
+
+
+def ls(home: Home = None, json: Json = False) -> None:
+    """List the planned outages that have not ended.
+
+    Example: meshd outage ls
+    """
+    answer = known_outages(Client(home))
+    if json:
+        print_json(answer)
+        return
+    head = ("ID", "NODE", "FROM (UTC)", "UNTIL (UTC)", "LINKS", "STATE", "REASON")
+    rows = [
+        (
+            *(outage[key] for key in ("id", "name", "at", "until")),
+            "lasers" if outage["lasers_only"] else "all",
+            "active" if outage["active"] else "planned",
+            outage["reason"] or None,
+        )
+        for outage in answer["outages"]
+    ]
+    print_table(head, rows, "no outage is planned")
+
+
+def cancel(
+    which: Annotated[
+        str,
+        typer.Argument(
+            metavar="WHICH", help="Id of an outage, or a node to cancel all of its outages."
+        ),
+    ],
+    operator: Operator = None,
+    home: Home = None,
+    json: Json = False,
+) -> None:
+    """Cancel a planned outage, or end one early.
+
+    Example: meshd outage cancel iridium-2-3
+    """
+    change = change_outages(Client(home), "/v1/outages/cancel", operator, which=which)
+    if json:
+        print_json({"cancelled": change["outages"]})
+        return
+    for outage in change["outages"]:
+        print_status(f"cancelled: {describe(outage)}")
+
+
+def describe(outage: dict[str, Any]) -> str:
+    """Describe an outage of the control API in one line."""
+    links = ", lasers only" if outage["lasers_only"] else ""
+    period = f"from {outage['at']} until {outage['until']}"
+    return f"outage {outage['id']} of {outage['name']} {period}{links}"
+
+
+def known_outages(client: Client) -> Any:
+    """Return a daemon's mission time and the planned outages that it knows of."""
+    try:
+        return client.get("/v1/outages")
+    except NotFound as error:
+        message = "this daemon is too old to plan outages; run meshd down, then meshd up --detach"
+        raise NotFound(error.code, message) from None
+
+
+def change_outages(client: Client, path: str, operator: Path | None, **request: Any) -> Any:
+    """Post a change to a node's outages, signed by an operator if one is given, and return it."""
+    from meshd.adapters.certificate_authority import CertificateAuthority
+
+    known_outages(client)  # This explains the error of a daemon that is too old.
+    if operator is None and not os.environ.get(FOLDER_VARIABLE):
+        change = client.post(path, **request)
+    else:
+        with CertificateAuthority.locked(folder_of(operator)) as authority:
+            change = client.post(path, operator=authority.id, **request)
+            if change["unsigned"] is not None:
+                data = base64.b64decode(change["unsigned"])
+                schedule = msgspec.msgpack.decode(data, type=OutageSchedule)
+                records = authority.sign_statements((schedule,), schedule.version, SCHEDULE_TTL_NS)
+                publish_records(client, records)
+    for warning in change["warnings"]:
+        print_warning(warning)
+    return change

@@ -1,0 +1,229 @@
+"""The planned outages that a node knows of, and the times at which the mesh acts on them.
+
+An outage is approached in steps, so that each step has time to complete before the next:
+
+1. Model replicas move to other nodes (`REPLICA_LEAD_NS`).
+2. Shards that are still unfinished are handed back (`WORK_LEAD_NS`).
+3. Routes stop crossing the node, while its links stay up for packets in flight (`ROUTE_LEAD_NS`).
+4. The links close. They reopen `ROUTE_LEAD_NS` after the outage.
+5. The node may be suspected again (`RETURN_NS`).
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Iterable
+
+from msgspec.structs import replace
+
+from meshd.contacts.interruptions import Interruption, interrupted
+from meshd.contacts.plan import ContactPlan
+from meshd.core import Effect, Event, OutagesChanged, StatementAccepted, TimerFired
+from meshd.core.roster import Member
+from meshd.sky.timescale import format_time
+from protocols.errors import InputError
+from protocols.outage import (
+    OUTAGE_HORIZON_NS,
+    OUTAGES_MAX,
+    REASON_BYTES_MAX,
+    OutageSchedule,
+    PlannedOutage,
+)
+from protocols.types import MINUTE, SECOND, Duration, Instant, NodeId
+
+REPLICA_LEAD_NS = MINUTE
+"""Time before an outage at which model replicas begin to move to other nodes."""
+
+WORK_LEAD_NS = 7 * SECOND
+"""Time before an outage by which shards must end, so that their results can still be fetched."""
+
+ROUTE_LEAD_NS = 2 * SECOND
+"""Time before and after an outage in which routes avoid the node. It allows for clock skew."""
+
+RETURN_NS = 20 * SECOND
+"""Time that a node has to reconnect after its outage, before it may be suspected."""
+
+RUN_FACTOR = 1.5
+"""Multiple of its expected run time that a shard must have before an outage in order to start."""
+
+PACE_PER_LEAD = 4
+"""Speed of the mission clock up to which the lead times suffice. Above it, they grow in step."""
+
+SCHEDULES_MAX = 65_536
+"""Maximum number of nodes whose outage schedules a node keeps."""
+
+
+class Outages:
+    """The state machine that keeps each node's newest outage schedule.
+
+    It emits `OutagesChanged` when a schedule changes, and at each step before and after an outage.
+    The node's other machines query it through `Router.outages`.
+
+    Attributes:
+        schedules: The newest schedule of each node that has published one.
+        changed_at: The time of the latest `OutagesChanged`. No step has been reached since.
+    """
+
+    def __init__(self, me: NodeId, pace: int = 1) -> None:
+        self._me = me
+        scale = -(-pace // PACE_PER_LEAD)
+        self._replica_lead_ns = REPLICA_LEAD_NS * scale
+        self._work_lead_ns = WORK_LEAD_NS * scale
+        self._route_lead_ns = ROUTE_LEAD_NS * scale
+        self._return_ns = RETURN_NS * scale
+        self.schedules: dict[NodeId, OutageSchedule] = {}
+        self.changed_at: Instant = 0
+        self._steps: list[Instant] = []
+        """The times of all future steps, in order."""
+
+    # --- events ---------------------------------------------------------------------------------
+
+    def handle(self, event: Event, now: Instant) -> list[Effect]:
+        if isinstance(event, StatementAccepted) and isinstance(event.body, OutageSchedule):
+            if not self._store(event.body, now):
+                return []
+        elif not isinstance(event, TimerFired):
+            return []
+        del self._steps[: bisect_right(self._steps, now)]
+        self.changed_at = now
+        return [OutagesChanged()]
+
+    def next_deadline(self) -> Instant | None:
+        return self._steps[0] if self._steps else None
+
+    def _store(self, schedule: OutageSchedule, now: Instant) -> bool:
+        """Keep a schedule if it is the node's newest, and return whether it is."""
+        known = self.schedules.get(schedule.node)
+        if known is None and len(self.schedules) >= SCHEDULES_MAX:
+            self.schedules = {n: s for n, s in self.schedules.items() if self.pending(n, now)}
+            if len(self.schedules) >= SCHEDULES_MAX:
+                return False
+        if known and (known.version, known.outages) >= (schedule.version, schedule.outages):
+            return False
+        self.schedules[schedule.node] = schedule
+        outages = (outage for each in self.schedules.values() for outage in each.outages)
+        self._steps = sorted({at for outage in outages for at in self._steps_of(outage)})
+        return True
+
+    def _steps_of(self, outage: PlannedOutage) -> tuple[Instant, ...]:
+        leads = (self._replica_lead_ns, self._work_lead_ns, self._route_lead_ns, 0)
+        after = (outage.finish + self._route_lead_ns, outage.finish + self._return_ns)
+        return (*(outage.begin - lead_ns for lead_ns in leads), *after)
+
+    # --- queries --------------------------------------------------------------------------------
+
+    def pending(self, node: NodeId, now: Instant) -> list[PlannedOutage]:
+        """Return a node's outages that have not ended, in order of time."""
+        return sorted(self._within(node, now, 1 << 62, 0))
+
+    def _within(
+        self, node: NodeId, now: Instant, before_ns: Duration, after_ns: Duration
+    ) -> list[PlannedOutage]:
+        """Return a node's outages that include `now` if they are extended at both ends."""
+        schedule = self.schedules.get(node)
+        outages = schedule.outages if schedule else ()
+        return [each for each in outages if each.begin - before_ns <= now < each.finish + after_ns]
+
+    def is_leaving(self, node: NodeId | None) -> bool:
+        """Return whether a node is out, or will be so soon that it should host no model replica."""
+        leads = self._replica_lead_ns, self._route_lead_ns
+        return node is not None and bool(self._within(node, self.changed_at, *leads))
+
+    def work_ends_at(self, node: NodeId, now: Instant) -> Instant | None:
+        """Return when a node must end its shards for its next outage, or None if it has none.
+
+        The time is in the past while the node is out.
+        """
+        outages = self._within(node, now, 1 << 62, self._route_lead_ns)
+        return min((each.begin - self._work_lead_ns for each in outages), default=None)
+
+    def obstacle(self, node: NodeId, start: Instant, run_ns: Duration) -> PlannedOutage | None:
+        """Return the first outage that a shard with this start and expected run time could meet."""
+        before_ns = round(RUN_FACTOR * run_ns) + self._work_lead_ns
+        return min(self._within(node, start, before_ns, self._route_lead_ns), default=None)
+
+    def is_avoided(self, node: NodeId, now: Instant, *, by_laser: bool = False) -> bool:
+        """Return whether routes must not use a node's laser links, or else its other links.
+
+        A node uses its own links until its outage begins, to pass on the packets that it holds.
+        """
+        before_ns = 0 if node == self._me else self._route_lead_ns
+        outages = self._within(node, now, before_ns, self._route_lead_ns)
+        return any(by_laser or not each.lasers_only for each in outages)
+
+    def is_closing(self, node: NodeId, now: Instant) -> bool:
+        """Return whether routes avoid a node already, although its outage has not begun."""
+        return any(now < each.begin for each in self._within(node, now, self._route_lead_ns, 0))
+
+    def forbids_link(self, peer: NodeId, now: Instant) -> bool:
+        """Return whether an outage of this node or of `peer` rules out all links between them."""
+        outages = (self._within(node, now, 0, self._route_lead_ns) for node in (self._me, peer))
+        return any(not each.lasers_only for found in outages for each in found)
+
+    def is_away(self, node: NodeId, now: Instant) -> bool:
+        """Return whether an outage of a node explains why others have lost their links to it."""
+        return bool(self._within(node, now, self._route_lead_ns, self._return_ns))
+
+    def excused_until(self, peer: NodeId, now: Instant) -> Instant:
+        """Return until when an outage of this node or of `peer` explains its silence, or 0."""
+        leads = self._route_lead_ns, self._return_ns
+        outages = (*self._within(self._me, now, *leads), *self._within(peer, now, *leads))
+        return max((each.finish + self._return_ns for each in outages), default=0)
+
+    def interruptions(self, plan: ContactPlan) -> tuple[Interruption, ...]:
+        """Return the intervals within a plan's window in which routes avoid a site."""
+        found = []
+        for node, schedule in list(self.schedules.items()):  # a query's thread may call this
+            site = plan.site_of(schedule.site)
+            before_ns = 0 if node == self._me else self._route_lead_ns
+            for outage in schedule.outages:
+                begin = outage.begin - before_ns
+                finish = outage.finish + self._route_lead_ns
+                if site is not None and begin < plan.end and plan.start < finish:
+                    found.append(Interruption(site, begin, finish, outage.lasers_only))
+        return tuple(sorted(found))
+
+    def applied_to(self, plan: ContactPlan) -> ContactPlan:
+        """Return a contact plan without the contacts that the known outages rule out."""
+        return interrupted(plan, self.interruptions(plan))
+
+    # --- new schedules --------------------------------------------------------------------------
+
+    def revised(
+        self, member: Member, outages: Iterable[PlannedOutage], now: Instant
+    ) -> OutageSchedule:
+        """Return the schedule that replaces a node's pending outages with `outages`.
+
+        Outages that ended a moment ago stay in it, because the node may not be back yet.
+
+        Raises:
+            InputError: "bad-outage" if one is invalid, or "outages-full" if there are too many.
+        """
+        wanted = set(outages)
+        for outage in sorted(wanted):
+            _check(outage, now)
+        if len(wanted) > OUTAGES_MAX:
+            message = f"{member.presence.name} has {OUTAGES_MAX} planned outages; cancel one first"
+            raise InputError("outages-full", message)
+        recent = self._within(member.node, now, 0, self._return_ns)
+        listed = sorted(wanted.union(each for each in recent if each.finish <= now))
+        known = self.schedules.get(member.node)
+        presence = member.presence
+        schedule = OutageSchedule(
+            member.node, presence.site, now, tuple(listed[-OUTAGES_MAX:]), presence.certificate
+        )
+        return replace(schedule, version=max(now, known.version + 1)) if known else schedule
+
+
+def _check(outage: PlannedOutage, now: Instant) -> None:
+    fault = ""
+    if outage.finish <= outage.begin:
+        fault = "an outage must last longer than 0s"
+    elif outage.finish > now + OUTAGE_HORIZON_NS:
+        fault = f"an outage must end within 30 days, by {format_time(now + OUTAGE_HORIZON_NS)}"
+    elif outage.finish <= now or outage.begin < 0:
+        fault = f"that outage is in the past: the mission clock shows {format_time(now)}"
+    elif len(outage.reason.encode()) > REASON_BYTES_MAX:
+        fault = f"the reason for an outage may have at most {REASON_BYTES_MAX} bytes"
+    if fault:
+        raise InputError("bad-outage", fault)

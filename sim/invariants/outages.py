@@ -1,0 +1,65 @@
+"""The invariant of planned outages: a node that knows of one acts on it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+from meshd.core import Effect, Event, Note, RunShard
+from protocols import LinkMessage
+from protocols.outage import OutageSchedule
+from protocols.record import Verifier
+from protocols.tag import tag_of
+from protocols.types import Instant, NodeId
+from sim.engine.host import Host
+from sim.invariants.invariant import Invariant, require
+
+
+class OutagePlanning(Invariant):
+    """Checks that a node starts no shard during its announced outage, and is not suspected then.
+
+    It reads the schedules from each node's gossip table, not from the machine that acts on them.
+    """
+
+    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
+        super().__init__(reached, verifier)
+        self._suspected: dict[NodeId, set[str]] = {}
+        """The nodes on which each node has a verdict, which an outage does not lift."""
+
+    def after_event(
+        self,
+        host: Host,
+        event: Event,
+        message: LinkMessage | None,
+        effects: Sequence[Effect],
+        local_time: Instant,
+    ) -> None:
+        for effect in effects:
+            if type(effect) is RunShard:
+                is_clear = not _meets_outage(host, host.id, local_time)
+                require(is_clear, "no shard starts during an announced outage", host.name)
+            elif type(effect) is Note and effect.code.startswith("node-"):
+                self._check_verdict(host, effect, local_time)
+
+    def _check_verdict(self, host: Host, note: Note, local_time: Instant) -> None:
+        node = NodeId(str(note.fields.get("node")))
+        suspected = self._suspected.setdefault(host.id, set())
+        if note.code == "node-cleared":
+            suspected.discard(node)
+        elif note.code in ("node-suspected", "node-gone", "node-left") and node not in suspected:
+            suspected.add(node)
+            is_fair = note.code == "node-left" or not _meets_outage(host, node, local_time)
+            require(is_fair, "no node is suspected during its announced outage", host.name, node)
+
+    def on_killed(self, host: Host) -> None:
+        self._suspected.pop(host.id, None)
+
+
+def _meets_outage(host: Host, node: NodeId, at: Instant) -> bool:
+    """Return whether `host` holds a statement in which `node` announces an outage at that time."""
+    assert host.node is not None
+    entry = host.node.gossip.tables().statements.get(tag_of(node, f"outages/{node}"))
+    schedule = None if entry is None else entry.statement.body
+    if not isinstance(schedule, OutageSchedule):
+        return False
+    return any(outage.begin <= at < outage.finish for outage in schedule.outages)
