@@ -28,6 +28,7 @@ from meshd.core import (
     LinkReady,
     LivenessHinted,
     NodeLocated,
+    OutagesChanged,
     PathFound,
     PresenceCarried,
     Started,
@@ -136,7 +137,9 @@ class LatticeRouter(Router):
         self._claimed: dict[int, str] = {}
         """The name of each site that some member claims."""
         self._ready: dict[NodeId, Duration] = {}
-        """The neighbours that have a ready link, each with the link's measured delay."""
+        """The neighbours that have a usable link, each with the link's measured delay."""
+        self._linked: dict[NodeId, Duration] = {}
+        """The same, including the links that routes avoid because of a planned outage."""
         self._light_times: dict[NodeId, tuple[Instant, Duration]] = {}
         """The light time to each of those neighbours, with the tick for which it was computed."""
         self.node_sites = NodeSites(lattice.n_sites)
@@ -163,6 +166,9 @@ class LatticeRouter(Router):
                 effects = self.node_sites.store([tag_of(node)])
             case LinkReady() | LinkLost():
                 self._on_link(event, now)
+            case OutagesChanged():
+                self._update_ready(now)
+                self.paths.forget_failures()
             case TimerFired():
                 effects = self._look_up_peers(now)
         return [*super().handle(event, now), *effects]
@@ -174,14 +180,28 @@ class LatticeRouter(Router):
     def _on_link(self, event: LinkReady | LinkLost, now: Instant) -> None:
         before = len(self._ready)
         if isinstance(event, LinkReady):
-            self._ready[event.node] = event.delay_ns
+            self._linked[event.node] = event.delay_ns
             self.paths.forget_failures()
         else:
-            self._ready.pop(event.node, None)
+            self._linked.pop(event.node, None)
             self._light_times.pop(event.node, None)
+        self._update_ready(now)
         self._snapshot = None
         if self._ready and (not before or len(self._ready) < before):
             self._lookups.hurry(now)
+
+    def _update_ready(self, now: Instant) -> None:
+        linked = self._linked.items()
+        self._ready = {node: ns for node, ns in linked if not self._is_interrupted(node, now)}
+
+    def _is_interrupted(self, peer: NodeId | None, now: Instant) -> bool:
+        """Return whether a planned outage rules out this node's link to `peer`."""
+        if not self.outages.schedules:
+            return False
+        site = None if peer is None or peer in self._standing else self.site(peer)
+        by_laser = self.is_transit and site is not None and not self.lattice.is_station(site)
+        ends = (self._me,) if peer is None else (self._me, peer)
+        return any(self.outages.is_avoided(end, now, by_laser=by_laser) for end in ends)
 
     def _look_up_peers(self, now: Instant) -> list[Effect]:
         """Look up the satellites that this node should have a link to but does not know.
@@ -273,11 +293,17 @@ class LatticeRouter(Router):
         return address if site is None else self.node_at(site) or address
 
     def contact(self, node: NodeId, now: Instant) -> Contact | None:
-        peer = self.site(node)
+        peer = None if self._is_interrupted(node, now) else self.site(node)
         return None if self._contacts is None or peer is None else self._contacts.contact(peer, now)
 
     def planned_peers(self, now: Instant) -> PlannedPeers:
-        return PlannedPeers((), None) if self._contacts is None else self._contacts.peers(now)
+        if self._contacts is None:
+            return PlannedPeers((), None)
+        peers = self._contacts.peers(now)
+        if not self.outages.schedules:
+            return peers
+        sites = [site for site in peers.sites if not self._is_interrupted(self.node_at(site), now)]
+        return PlannedPeers(sites, peers.until)
 
     def light_time_ns(self, source: NodeId, destination: NodeId, at: Instant) -> Duration | None:
         a = self.site(source)
@@ -462,7 +488,9 @@ class LatticeRouter(Router):
     # --- the neighbourhood ----------------------------------------------------------------------
 
     def _gone(self) -> list[NodeId]:
-        return [node for node, verdict in self._verdicts.items() if verdict == "gone"]
+        """Return the nodes that no path may enter, because they are dead or have an outage."""
+        out = [node for node in self.outages.schedules if node != self._me and self._is_out(node)]
+        return out + [node for node, verdict in self._verdicts.items() if verdict == "gone"]
 
     def _down_links(self) -> list[tuple[NodeId, NodeId]]:
         """Return the planned links that are reported down, each as (reporting node, its peer)."""

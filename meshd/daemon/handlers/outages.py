@@ -135,6 +135,7 @@ class OutagesApi:
             message = f"only {name} itself or its operator may plan its outages: {advice}"
             is_signer = error.code == "not-entitled"
             raise MeshError(error.code, message if is_signer else error.message) from None
+        self._check_reach(node, now)
         rows = [self._row(node, outage, now) for outage in concerned]
         if sorted(wanted) == self._outages.pending(node, now):
             return OutageChange(rows, changed=False, warnings=[], unsigned=None)
@@ -149,6 +150,19 @@ class OutagesApi:
             message = f"the outages of {name} were changed at the same time; try again"
             raise MeshError("bad-outage", message)
         return OutageChange(rows, True, warnings, None)
+
+    def _check_reach(self, node: NodeId, now: Instant) -> None:
+        """Refuse a schedule that gossip in a lattice would not bring to the node's neighbours."""
+        hops = self._router.gossip_hops
+        if hops is None or node == self._context.me:
+            return
+        path = self._router.predict(self._context.me, node, now)
+        if path is None or path.is_estimate or len(path.hops) >= hops:
+            message = (
+                f"in a lattice, outages are planned on the node itself or within {hops - 1} hops "
+                f"of it: run this on {self._context.names.name_of(node)}"
+            )
+            raise InputError("bad-outage", message)
 
     def _row(self, node: NodeId, outage: PlannedOutage, now: Instant) -> OutageRow:
         return OutageRow(
