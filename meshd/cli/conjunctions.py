@@ -143,7 +143,7 @@ def conjunctions(
     if not schedule:
         unused = {"--pause": pause, "--above-probability": probability, "--below-km": miss_km}
         others = {"--lasers-only": lasers_only or None, "--operator": operator}
-        _refuse_unused(unused | others, "--schedule")
+        _refuse_unused({**unused, **others}, "--schedule")
     if messages:
         period = {"--against": against, "--from": start, "--for": duration}
         _refuse_unused(period | {"--within-km": distance_km, "--below-km": miss_km}, "--catalog")
