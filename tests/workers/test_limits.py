@@ -5,12 +5,18 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
+from pathlib import Path
+from types import SimpleNamespace
+from typing import cast
 
 import pytest
 from executor_harness import ExecutorHarness
 from test_wasm import OPEN, READ, WRITE, open_call, output_of, program, run
 
-from meshd.workers.child import process_tree
+from meshd.core import RunShard
+from meshd.workers.child import process_tree, watch
+from meshd.workers.child.run_folder import RunFolder
+from protocols.errors import MeshError
 
 pytestmark = pytest.mark.long
 
@@ -60,7 +66,7 @@ async def test_a_limit_reached_inside_a_successful_script_fails_it(
 ) -> None:
     hog = 'import time; data = b"x" * (300 << 20)'
     unnamed = "exec 3> gone; rm gone; head -c 9000000 /dev/zero >&3; sleep 60"
-    opening = "import os; [os.dup(0) for _ in range(20000)]"
+    opening = "import os, time\ntry: [os.dup(0) for _ in range(20000)]\nfinally: time.sleep(60)"
     for script, code, name in (
         (f"{PYTHON} '{hog}' | cat", "memory-limit", "memory_mb = 244"),
         (f"(setsid {PYTHON} '{hog}; time.sleep(60)' &); sleep 60", "memory-limit", "memory_mb"),
@@ -73,6 +79,59 @@ async def test_a_limit_reached_inside_a_successful_script_fails_it(
         finished = await harness.command("sh", "-c", script, scratch_bytes_max=8 << 20)
         assert finished.code == code and name in finished.message, (script, finished)
     assert harness.pool._command_workers[0].starts == 1
+
+
+async def test_a_program_may_report_errors_that_no_limit_caused(harness: ExecutorHarness) -> None:
+    handling = "import os\ntry: [os.dup(0) for _ in range(99)]\nexcept OSError as e: exit(str(e))"
+    for script in (
+        "echo 'accept: Too many open files' >&2",
+        "echo 'write: No space left on device' >&2",
+        f"(ulimit -n 20; {PYTHON} '{handling}')",
+    ):
+        command = ("sh", "-c", f"{script}; echo whole")
+        finished = await harness.command(*command, scratch_bytes_max=1 << 40)
+        assert output_of(harness, finished) == b"whole\n"
+
+
+@pytest.mark.linux("/proc")
+@pytest.mark.parametrize("code", ["open-files-limit", "scratch-limit"])
+def test_a_reported_error_counts_once_a_measurement_supports_it(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, code: str
+) -> None:
+    folder = RunFolder(tmp_path / "run")
+    folder.work.mkdir(parents=True)
+    folder.stderr.write_text("Too many open files\nNo space left on device\n")
+    shard = SimpleNamespace(output_bytes_max=1, memory_bytes=1, scratch_bytes_max=0)
+    monkeypatch.setattr(watch.shutil, "disk_usage", lambda path: SimpleNamespace(free=3 << 20))
+    files = watch.FileWatch(cast(RunShard, shard), folder, tmp_path / "stdout")
+    files.finish()
+    if code == "scratch-limit":
+        script = "head -c 3000000 /dev/zero > rows; rm rows"
+        subprocess.run(["sh", "-c", script], cwd=folder.work, check=True)
+    else:
+        monkeypatch.setattr(watch, "open_files", lambda _: (watch.limits.open_files_max() - 1, 0))
+        files.sample()
+    with pytest.raises(MeshError) as raised:
+        files.finish()
+    assert raised.value.code == code
+
+
+@pytest.mark.parametrize(
+    ("report", "code"),
+    [("memory allocation of 9 bytes failed", "memory-limit"), ("", "wasm-failed")],
+)
+async def test_a_module_that_is_refused_memory_fails_with_the_limits_name(
+    harness: ExecutorHarness, report: str, code: str
+) -> None:
+    start = f"""
+      (i32.store (i32.const 0) (i32.const 512)) (i32.store (i32.const 4) (i32.const {len(report)}))
+      (if (i32.eq (memory.grow (i32.const 2000)) (i32.const -1)) (then
+        (drop (call $write (i32.const 2) (i32.const 0) (i32.const 1) (i32.const 8)))
+        unreachable))"""
+    module = program(start, f'(data (i32.const 512) "{report}")')
+    finished = await run(harness, module, memory_bytes=64 << 20)
+    assert finished.code == code and "memory_mb = 64" in finished.message
+    assert (await run(harness, module, memory_bytes=200 << 20)).code == "ok"
 
 
 async def test_a_single_input_is_a_file_that_takes_no_scratch_space(

@@ -18,6 +18,12 @@ from protocols.types import SECOND
 FILES_MAX = 10_240
 """Maximum number of files that one process of a command may have open. macOS allows no more."""
 
+_FILES_HEADROOM = 4 if sys.platform == "linux" else 1
+"""Ratio of a command's RLIMIT_NOFILE to `FILES_MAX`.
+
+A process that passes `FILES_MAX` between two samples is thus refused nothing.
+"""
+
 _CPU_MARGIN_S = 60
 """Time by which a busy daemon may be late in killing a command, before its CPU time runs out."""
 
@@ -110,7 +116,7 @@ def for_command(shard: RunShard) -> dict[int, int]:
     cores = os.cpu_count() or 1
     return {
         resource.RLIMIT_CPU: (shard.wall_ns // SECOND + _CPU_MARGIN_S) * cores,
-        resource.RLIMIT_NOFILE: FILES_MAX,
+        resource.RLIMIT_NOFILE: FILES_MAX * _FILES_HEADROOM,
     }
 
 

@@ -87,6 +87,14 @@ def proportional_bytes(pid: int) -> int:
         return resident_bytes(pid)
 
 
+def written_bytes() -> int:
+    """Return the bytes that this process and its reaped descendants have written; 0 if unknown."""
+    try:
+        return int(Path("/proc/self/io").read_bytes().partition(b"wchar:")[2].split()[0])
+    except (OSError, IndexError):
+        return 0
+
+
 def open_files(pids: Iterable[int]) -> tuple[int, int]:
     """Measure the files that these processes have open. Both numbers are 0 without /proc.
 

@@ -329,9 +329,7 @@ def _run(module: Module | Component, shard: RunShard, folder: RunFolder, target:
             _start_component(module, store, shard, folder)
     except ExitTrap as trap:
         if trap.code:
-            raise MeshError(
-                "wasm-failed", f"it ended with exit code {trap.code}{folder.stderr_tail()}"
-            ) from None
+            raise _failure(f"it ended with exit code {trap.code}", shard, folder) from None
     except Trap as trap:
         raise _trap_error(trap, trap.trap_code, shard, folder) from None
     except WasmtimeError as error:
@@ -371,7 +369,7 @@ def _start_component(program: Component, store: Store, shard: RunShard, folder: 
         code = next((code for text, code in _TRAPS.items() if text in str(error)), None)
         raise _trap_error(error, code, shard, folder) from None
     if getattr(result, "tag", "") != "ok":
-        raise MeshError("wasm-failed", f"it ended with a failure{folder.stderr_tail()}")
+        raise _failure("it ended with a failure", shard, folder)
 
 
 _TRAPS = {"all fuel consumed": TrapCode.OUT_OF_FUEL, "wasm trap: interrupt": TrapCode.INTERRUPT}
@@ -407,9 +405,23 @@ def _trap_error(
         case TrapCode.ALLOCATION_TOO_LARGE:
             return MeshError(*limits.out_of_memory(shard.memory_bytes))
     cause = str(trap).rpartition("Caused by:")[2].strip() or _one_line(trap)
-    return MeshError(
-        "wasm-failed", f"it was ended: {cause[:_LINE_CHARS_MAX]}{folder.stderr_tail()}"
-    )
+    return _failure(f"it was ended: {cause[:_LINE_CHARS_MAX]}", shard, folder)
+
+
+def _failure(how: str, shard: RunShard, folder: RunFolder) -> MeshError:
+    """Return the error of a program that failed, naming its memory limit if that may be the cause.
+
+    Wasmtime does not report a refused `memory.grow` to its host. The runtimes of Rust, Go, C++ and
+    Python print that an allocation has failed, and other programs end without a word.
+    """
+    tail = folder.stderr_tail()
+    if limits.is_out_of_memory(folder.stderr_ends().decode(errors="replace")):
+        code, message = limits.out_of_memory(shard.memory_bytes)
+        return MeshError(code, f"{how}{tail} ({message})")
+    limit = f"memory_mb = {shard.memory_bytes >> 20}"
+    hint = f" (if it ran out of memory, raise its limit of {limit})"
+    is_explained = bool(tail) and "out of bounds memory" not in how
+    return MeshError("wasm-failed", how + tail + ("" if is_explained else hint))
 
 
 def _wasmtime_error(error: WasmtimeError, shard: RunShard) -> MeshError:

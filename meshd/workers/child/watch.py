@@ -17,7 +17,12 @@ from pathlib import Path
 
 from meshd.core import RunShard
 from meshd.workers.child import limits
-from meshd.workers.child.process_tree import open_files, proportional_bytes, resident_bytes
+from meshd.workers.child.process_tree import (
+    open_files,
+    proportional_bytes,
+    resident_bytes,
+    written_bytes,
+)
 from meshd.workers.child.run_folder import RunFolder
 from protocols.errors import MeshError
 from protocols.jobspec import SCRATCH_MB
@@ -55,6 +60,8 @@ class FileWatch:
         default = max(SCRATCH_MB << 20, shard.output_bytes_max + shard.memory_bytes)
         self._bytes_max = shard.scratch_bytes_max or default
         self._given = _disk_usage(folder.work)
+        self._written_before = written_bytes()
+        self._was_short_of_descriptors = False
         self._due = 0.0
 
     def sample(self, pids: Collection[int] = ()) -> None:
@@ -70,6 +77,7 @@ class FileWatch:
         descriptors, unnamed_bytes = open_files(pids)
         if descriptors >= limits.open_files_max():
             raise _too_many_open_files()
+        self._was_short_of_descriptors |= 2 * descriptors >= limits.open_files_max()
         self._check_scratch(unnamed_bytes)
         self._due = time.monotonic() + max(_FILES_SAMPLE_S, _REST * (time.thread_time() - begun))
 
@@ -77,15 +85,17 @@ class FileWatch:
         """Check a program that has ended, whatever its exit code, and raise as `sample` does.
 
         Only the kernel can refuse a descriptor or a disk block. If that happened between two
-        samples, the only evidence is the text of the error in the program's stderr.
+        samples, the error's text is in the program's stderr. The text alone proves nothing, since
+        it may be a line of a log. It counts only if a process was seen with half of the permitted
+        descriptors, or if the program wrote enough to fill the space that is free now.
         """
         self._check_output()
         self._check_scratch(0)
         errors = self._folder.stderr_ends().lower()
-        if b"too many open files" in errors:
+        if self._was_short_of_descriptors and b"too many open files" in errors:
             raise _too_many_open_files()
-        if b"no space left on device" in errors or b"disk quota exceeded" in errors:
-            self._check_disk(self._bytes_max)
+        if b"no space left on device" in errors:
+            self._check_disk(written_bytes() - self._written_before + _FULL_BYTES)
 
     def _check_output(self) -> None:
         size_max = self._shard.output_bytes_max
