@@ -82,6 +82,11 @@ class BlobStore:
             raise MeshError("store-failed", message) from error
         self._opened = True
 
+    def close_database(self) -> None:
+        """Close the database of small blobs, so that the process's exit changes no file."""
+        with self._flushing:
+            self._small.close()
+
     # --- BlobPort ---
 
     def read(self, cid: Cid, offset: int, length: int) -> bytes | None:

@@ -37,6 +37,11 @@ class SmallBlobs:
         )
         return database
 
+    def close(self) -> None:
+        """Close the database, which removes its write-ahead log. The next use reopens it."""
+        if (database := vars(self).pop("_database", None)) is not None:
+            database.close()
+
     def load(self) -> Iterator[bytes]:
         """Yield the content of every blob in the table."""
         try:

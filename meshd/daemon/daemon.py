@@ -257,6 +257,7 @@ class Daemon:
             finally:
                 self.executor.close()
                 self.store.close()
+                self.blobs.close_database()
                 if self.recorder is not None:
                     self.recorder.close()
 

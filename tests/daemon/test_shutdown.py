@@ -55,6 +55,18 @@ async def test_a_daemon_that_stops_returns_its_shards_and_counts_as_left(
     await until(lambda: a.node.scheduler.loads.view(group.shared.clock.now())[node][0].slots == 0)
 
 
+@pytest.mark.long
+async def test_a_daemon_closes_its_databases_before_it_unlocks_its_home(group: DaemonGroup) -> None:
+    """`meshd down` returns once the home is unlocked, and a script may then copy or delete it."""
+    daemon = await group.up("a")
+    daemon.blobs.hold(b"small")
+    daemon.blobs.flush()
+    assert (daemon.home / "blobs/small.sqlite-wal").exists()
+    daemon.stop()
+    await until(lambda: "a" not in group.fleet.daemons)
+    assert list(daemon.home.rglob("*-wal")) == []
+
+
 async def test_a_daemon_whose_node_stands_still_ends_all_the_same(
     group: DaemonGroup, monkeypatch: pytest.MonkeyPatch
 ) -> None:
