@@ -173,7 +173,7 @@ def _name_fault(folder: Path, name: str, path: PurePosixPath) -> str:
     if "\0" in name:
         return f"{name!r} has a NUL character"
     if path == PurePosixPath("."):
-        return "the job file's own folder cannot be sent; list the files and folders inside it"
+        return "the job file's own folder cannot be sent; list what is inside it, or write '*'"
     return _link_fault(folder, path) or (
         "" if (folder / path).exists() else f"there is no {name!r} in {folder}"
     )

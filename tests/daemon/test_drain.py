@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+import msgspec
 import numpy as np
 import pytest
 import trio
@@ -15,10 +16,12 @@ from meshd.client.connection import Client
 from meshd.client.upload import upload
 from meshd.config import Config
 from meshd.daemon import Daemon
+from meshd.daemon.handlers.job_admission import check_candidates
 from meshd.examples import DIGITS
 from meshd.models.package import package_onnx
 from meshd.scene.schema import SceneRequest
 from protocols.errors import MeshError
+from protocols.jobspec import JobSpec
 from tests.daemon.conftest import DaemonGroup, until
 
 pytestmark = pytest.mark.long
@@ -57,6 +60,17 @@ async def test_every_node_sees_a_drain_begin_and_end(group: DaemonGroup) -> None
     a.stop()
     await until(lambda: b.api.nodes.nodes()[0].state == "left")
     assert drained_at(b) == []
+
+
+async def test_a_job_for_a_drained_node_is_refused_with_that_reason(group: DaemonGroup) -> None:
+    station, a, _ = await star(group)
+    await a.api.shutdown.drain()
+    await until(lambda: {row.name for row in station.api.nodes.nodes() if row.slots} == {"b"})
+    await until(lambda: drained_at(station) == ["a"])
+    keys = {"name": "job", "kind": "wasm", "shards": [{}], "keep_going": True}
+    spec = msgspec.convert(keys | {"placement": {"nodes": [a.context.me]}}, JobSpec)
+    with pytest.raises(MeshError, match="a: it is drained; meshd undrain"):
+        check_candidates(station.context, spec)
 
 
 async def test_a_served_model_moves_off_a_drained_node_without_losing_a_frame(

@@ -41,6 +41,13 @@ def test_a_folder_that_no_file_list_can_describe_travels_as_an_archive(tmp_path,
     assert unpack(archive, tmp_path / "copy", 100) == list_entries(tmp_path, ["lib"])
 
 
+def test_the_refusal_of_the_jobs_own_folder_names_a_wildcard_that_works(tmp_path):
+    (tmp_path / "a").touch()
+    with pytest.raises(InputError, match=r"write '\*'"):
+        parsed(tmp_path, command=("true",), files=(".",))
+    assert parsed(tmp_path, command=("true",), files=("*",))
+
+
 def test_a_path_may_stand_wherever_a_job_names_a_file(tmp_path):
     (tmp_path / "a.txt").write_text("a")
     path = tmp_path / "a.txt"

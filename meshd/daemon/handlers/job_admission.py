@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from meshd.adapters.address import in_base58
 from meshd.api.schema import JsonObject
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.handlers.nodes import drained_nodes
 from meshd.daemon.node_names import NodeNames
 from meshd.jobfiles import validate
 from meshd.jobs.split import SPLIT_BYTES_MAX, can_split, is_divisible
@@ -149,8 +150,7 @@ def check_candidates(context: DaemonContext, spec: JobSpec) -> list[NodeId]:
     refused = PlacementConstraints(context.node.router).permanent_reasons(spec, nodes)
     able_nodes = [n for n in nodes if n not in refused and beacons[n].slots and beacons[n].kinds]
     if len(refused) == len(nodes) or (features_of(spec) and len(able_nodes) < copies):
-        first = next(iter(refused))
-        some = f"{context.names.name_of(first)}: {refused[first]}"
+        some = _example_refusal(context, spec, [n for n in nodes if n not in able_nodes], refused)
         message = (
             f"{len(able_nodes) or 'none'} of the {len(nodes)} nodes known here may run it ({some})"
         )
@@ -174,6 +174,24 @@ def _check_python(context: DaemonContext, spec: JobSpec, beacons: dict[NodeId, B
             f"no node offers Python {spec.python}; the nodes offer {', '.join(offered)}. Use one "
             "of these, or start a node with `meshd up --python PATH`",
         )
+
+
+def _example_refusal(
+    context: DaemonContext, spec: JobSpec, unable: list[NodeId], refused: dict[NodeId, str]
+) -> str:
+    """Explain why one node cannot run a job, preferring a node that the job names.
+
+    Among several nodes, an unmet constraint says more than a lack of slots, which may be intended.
+    """
+    named = [node for node in unable if node in spec.placement.nodes]
+    node = min(named or unable, key=lambda each: each not in refused)
+    if node in refused:
+        reason = refused[node]
+    elif node in drained_nodes(context):
+        reason = "it is drained; meshd undrain on that node ends this"
+    else:
+        reason = "it has no slots, or accepts no jobs of other nodes"
+    return f"{context.names.name_of(node)}: {reason}"
 
 
 def needs_one_accelerator(spec: JobSpec) -> bool:
