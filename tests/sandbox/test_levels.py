@@ -184,7 +184,7 @@ def _make_files(account: Account) -> dict[str, object]:
     scope="module",
     params=[
         *(pytest.param((UNPRIVILEGED, level), id=level) for level in EVERYONE),
-        pytest.param((0, "basic"), id="basic as root"),
+        pytest.param((0, "basic"), id="basic as root", marks=pytest.mark.extended),
         pytest.param((0, "strict"), id="strict as root", marks=pytest.mark.extended),
     ],
 )
