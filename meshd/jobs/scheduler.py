@@ -41,7 +41,7 @@ from meshd.core import (
 )
 from meshd.core.refusals import refusal
 from meshd.core.revision import REVISION
-from meshd.jobs.attempts import attempt_ids
+from meshd.jobs.attempts import attempt_ids, first_id
 from meshd.jobs.batches import accepts_batches
 from meshd.jobs.child_host import ChildHost
 from meshd.jobs.coordinator import JobCoordinator
@@ -50,7 +50,7 @@ from meshd.jobs.receipts import ReceiptSigner
 from meshd.jobs.replicator import GUARD_PORT, JobReplicator, ReplicatedJob
 from meshd.jobs.shard_runner import HeldShard, Lease, ShardRunner, WorkPolicy
 from meshd.jobs.sink import Sink
-from meshd.jobs.states import JobView
+from meshd.jobs.states import JobStatus, JobView
 from meshd.jobs.stealing import WorkStealing
 from meshd.jobs.store import persist_first
 from meshd.placement.load_beacon import BEACON_GAP_MAX_NS, BEACON_GAP_NS
@@ -141,7 +141,7 @@ class Scheduler:
             lambda: platform_in(own.presence.features if (own := router.members.get(me)) else ()),
             router.outages,
         )
-        self.sink = Sink(me, receipts.take_byte_hops, router.pace, revision)
+        self.sink = Sink(me, receipts.take_byte_hops, router.pace, revision, self._has_ended)
         self.stealing = WorkStealing(me, self.loads, self.runner, router.pace)
         self.host = zones and ChildHost(
             me, self.coordinator, self.sink, self.runner.child_refusal, router.pace
@@ -199,6 +199,12 @@ class Scheduler:
         """Return a snapshot of the latest attempt at a job that this node knows, or None."""
         views = map(self.find, reversed(list(attempt_ids(job))))
         return next((view for view in views if view is not None), None)
+
+    def _has_ended(self, job: JobId) -> bool | None:
+        """Return whether the latest attempt at a job has ended, or None if the job is unknown."""
+        view = self.find(job)
+        latest = self.latest_attempt(first_id(view) if view else job)
+        return None if latest is None else latest.row.status is not JobStatus.RUNNING
 
     def next_deadline(self) -> Instant | None:
         parts = (self.coordinator, self.runner, self.replicator)

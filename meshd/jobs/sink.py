@@ -12,14 +12,25 @@ from meshd.jobs.attempts import attempt_ids
 from meshd.jobs.states import RESULT_ROW, ResultRow, result_rows
 from meshd.placement.messenger import JobMessenger
 from protocols.appended import shortened
+from protocols.children import CHILD_MARK
 from protocols.job import ResultReady, ResultStored, ResultUnavailable
-from protocols.types import SECOND, Cid, Instant, JobId, NodeId
+from protocols.types import HOUR, SECOND, Cid, Instant, JobId, NodeId
 
 FETCH_NS = 60 * SECOND
 """Timeout for fetching a result from the node that computed it."""
 
 RESULTS_MAX = 1_000_000
-"""Maximum number of results that a sink stores or is fetching. More are refused as "sink-full"."""
+"""Maximum number of results that a sink stores or is fetching.
+
+At the limit, the results of the oldest jobs that have ended are evicted. If there are none, further
+results are refused as "sink-full".
+"""
+
+EVICTED_SHARE = 0.01
+"""Share of `RESULTS_MAX` that one eviction frees, so that the search for old jobs is rare."""
+
+ABANDONED_NS = 8 * 24 * HOUR
+"""Time after its latest result at which any job has ended, since no deadline exceeds a week."""
 
 
 class Sink:
@@ -27,6 +38,10 @@ class Sink:
 
     A result is acknowledged only once it is complete, matches its hash and is on disk. The first
     result stored for a shard is final, so a repeated announcement is idempotent.
+
+    Args:
+        has_ended: Returns whether the latest attempt at a job has ended, or None if this node does
+            not know the job.
     """
 
     def __init__(
@@ -35,7 +50,9 @@ class Sink:
         take_byte_hops: Callable[[Cid], int],
         pace: int = 1,
         revision: int = REVISION,
+        has_ended: Callable[[JobId], bool | None] = lambda job: None,
     ) -> None:
+        self._has_ended = has_ended
         self._revision = revision
         self._missing: dict[tuple[JobId, int], set[Cid]] = {}
         """The blobs of each expected result that have not arrived: its output and other files."""
@@ -87,7 +104,10 @@ class Sink:
         if row is not None:
             return [self._unavailable(scheduler, ready, "already-settled", now)]
         if len(self.rows) + len(self.expected) >= RESULTS_MAX:
-            return [self._unavailable(scheduler, ready, "sink-full", now)]
+            evicted = self._evict(ready.job, now) if self._revision >= 3 else []
+            if not evicted:
+                return [self._unavailable(scheduler, ready, "sink-full", now)]
+            return [*evicted, *self.on_ready(scheduler, ready, now)]
         before = self.expected.get(key)
         if before is not None and _is_older(ready, before[1]):
             return []
@@ -110,6 +130,38 @@ class Sink:
             del self._missing[key]
         return effects
 
+    def _evict(self, arriving: JobId, now: Instant) -> list[Effect]:
+        """Delete the results of the oldest ended jobs, to make room for a result of `arriving`."""
+        stored_at = {
+            job: max(row.stored_at or 0 for row in rows.values())
+            for job, rows in self.by_job.items()
+        }
+        effects: list[Effect] = []
+        jobs = 0
+        before = len(self.rows)
+        for job in sorted(stored_at, key=lambda job: (stored_at[job], job)):
+            if before - len(self.rows) >= RESULTS_MAX * EVICTED_SHARE:
+                break
+            is_needed = job.partition("~")[0] == arriving.partition("~")[0]
+            if not is_needed and self._is_evictable(job, stored_at[job], now):
+                effects += self.forget(job)
+                jobs += 1
+        note = Note("results-evicted", {"jobs": jobs, "results": before - len(self.rows)})
+        return [*effects, note] if effects else []
+
+    def _is_evictable(self, job: JobId, stored_at: Instant, now: Instant) -> bool:
+        """Return whether a job has ended, and no service or parent job needs its results."""
+        rows = self.by_job[job]
+        row = next(iter(rows.values()))
+        if row.name == job and job.rpartition(".")[2].isdigit() and "." in job:
+            return False  # A service names its turns so, and forgets them itself.
+        if CHILD_MARK in job:
+            return False  # A child job's host deletes it once the parent has its results.
+        has_ended = self._has_ended(job)
+        if has_ended is not None:
+            return has_ended
+        return len(rows) >= row.shards or 0 < stored_at <= now - ABANDONED_NS
+
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
         """Persist and acknowledge every announced result that the newly stored blob completes."""
         effects: list[Effect] = []
@@ -123,6 +175,8 @@ class Sink:
             row = ResultRow(
                 ready.output, ready.name, ready.shards, home, hops, ready.kind, ready.out_files
             )
+            if self._revision >= 3 and 2 * len(self.rows) >= RESULTS_MAX:
+                row = msgspec.structs.replace(row, stored_at=now)
             self._add(*key, row)
             name = f"{RESULT_ROW}{ready.job}/{ready.result}"
             effects.append(Persist(name, msgspec.msgpack.encode(shortened(row))))

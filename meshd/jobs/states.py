@@ -157,7 +157,7 @@ class ShardRow(LastFieldOptional, frozen=True):
 class ResultRow(LastFieldOptional, frozen=True):
     """The persistent record of one result that this node has stored as a job's sink."""
 
-    optional_items = 2
+    optional_items = 3
 
     output: Cid
     name: str
@@ -171,6 +171,11 @@ class ResultRow(LastFieldOptional, frozen=True):
     kind: Kind | None = None
     out_files: OutFiles | None = None
     """The other files that the program left in `out/`, or None if no node reported on them."""
+    stored_at: Nanoseconds | None = None
+    """Time at which the result arrived, or None if the sink was less than half full then.
+
+    Results without a time are the oldest of a full sink, and are evicted first.
+    """
 
     @property
     def cids(self) -> tuple[Cid, ...]:

@@ -88,6 +88,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "The job has not completed, so its results are not available yet.",
             "Wait for it with `meshd job watch`.",
         ),
+        "results-evicted": (
+            "The sink was full, and deleted the results of its oldest jobs.",
+            "Run the job again under a new id, and save its results sooner.",
+        ),
         "result-elsewhere": (
             "The results are delivered to another node.",
             "Repeat the request on the node that the message names.",

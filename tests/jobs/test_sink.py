@@ -115,6 +115,23 @@ def test_results_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert messages(full) == [(LEADER, ResultUnavailable(J, 1, 1, "sink-full"))]
 
 
+def test_a_full_sink_evicts_its_oldest_ended_job_even_after_a_restart(monkeypatch) -> None:
+    monkeypatch.setattr(limits, "RESULTS_MAX", 6)
+    disk: dict[str, bytes | None] = {}
+    sink = make_sink()
+    # The state of a service, a job that lacks a result, one that runs here, and five whole jobs.
+    for at, job in enumerate(("s.1", "part", "running", "z", "y", "x", "w", "v")):
+        sink = Sink(ME, lambda cid: 0, has_ended={"running": False}.get)
+        sink.restore(tuple(sorted((key, row) for key, row in disk.items() if row)), ME)
+        result = ResultReady(JobId(job), 0, 1, 0, job, 1 + (job == "part"), OUT, B)
+        effects = sink.on_ready(LEADER, result, T0 + at) + sink.on_blob_stored(OUT, T0 + at)
+        disk |= {each.key: each.value for each in effects if isinstance(each, Persist)}
+        assert messages(effects) == [(LEADER, ResultStored(JobId(job), 0, 1, OUT, 0))]
+    assert sorted(sink.by_job) == ["part", "running", "s.1", "v", "w", "x"]
+    assert Note("results-evicted", {"jobs": 1, "results": 1}) in effects
+    assert BlobUnwanted(OUT) in effects
+
+
 def test_results_survive_a_restart() -> None:
     sink = make_sink()
     sink.on_ready(LEADER, ready(), T0)

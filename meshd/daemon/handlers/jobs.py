@@ -283,6 +283,9 @@ class JobsApi:
             if view is not None and view.row.status in (JobStatus.FAILED, JobStatus.CANCELLED):
                 some = f"; --partial gives {len(outputs)} of {total} shards" if outputs else ""
                 raise MeshError("job-failed", f"{name} {_ended(view)}: no result{some}")
+            if view is not None and view.row.status is JobStatus.COMPLETED:
+                message = f"the results of {name} are no longer here: a full sink evicts the oldest"
+                raise NotFound("results-evicted", f"{message}; submit it again under a new id")
             message = f"{name} is not finished: {len(outputs)} of {total} shards are here"
             raise MeshError("not-finished", message)
         if view is not None:
