@@ -275,8 +275,7 @@ class UsageLedger:
             account.count(row, shard, len(view.row.sinks))
         self._changed[job] = account
         is_led = job in scheduler.coordinator.names()
-        if not is_led and (view.row.copies or view.results < view.size):
-            # Guardians get the receipts of final results, but not those of copies or of stages.
+        if _lacks_receipts(view, is_led):
             account.entry = replace(account.entry, is_complete=False)
         status = view.row.status
         is_final = is_led or status is JobStatus.UNKNOWN or scheduler.replicator.knows_ended(job)
@@ -311,6 +310,17 @@ class UsageLedger:
         self._writes = []
         self._changed = {}
         return writes
+
+
+def _lacks_receipts(view: JobView, is_led: bool) -> bool:
+    """Return whether some runs of a job have receipts that do not reach this node.
+
+    Guardians get the receipts of final results, but not those of verification copies or of earlier
+    stages. The host of a child job reports results without their receipts.
+    """
+    if view.row.copies or view.results < view.size:
+        return not is_led
+    return any(row.phase is Phase.DELIVERED and row.receipt is None for row in view.rows)
 
 
 def add_measured(total: float | None, amount: float | None) -> float | None:

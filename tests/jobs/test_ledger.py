@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -10,7 +11,7 @@ from meshd.core import Effect, Event, JobCancelled, JobForgotten, JobSubmitted, 
 from meshd.jobs import ledger
 from meshd.jobs.ledger import LedgerEntry, Submitter, UsageLedger, ledger_entries
 from meshd.jobs.receipts import ReceiptSigner
-from meshd.jobs.states import JobStatus
+from meshd.jobs.states import JobStatus, Phase, ShardRow
 from meshd.node import Node
 from protocols.receipt import WorkReceipt, read_receipt
 from protocols.types import MILLISECOND, MINUTE, SECOND
@@ -103,6 +104,14 @@ def test_the_oldest_entries_are_dropped_and_the_ledger_remembers_that(books, mon
     head = books.ledgers[world.node("a")].head
     assert [entry.job for entry in books.entries(world, "a")] == [view.job for view in views[2:]]
     assert (head.dropped, head.dropped_until) == (2, views[1].row.submitted_at)
+
+
+def test_a_result_without_a_receipt_makes_an_entry_incomplete(books: Books) -> None:
+    world = ring(("a", "d"))
+    view = ended(world, submit(world, sweep(0.1)))
+    assert books.entries(world, "a")[0].is_complete
+    from_child = replace(view, rows=(ShardRow(Phase.DELIVERED),))
+    assert ledger._lacks_receipts(from_child, is_led=True)
 
 
 def test_a_damaged_row_is_counted_and_hidden_from_the_node() -> None:
