@@ -7,7 +7,7 @@ from typing import Any, TypeAlias
 
 from msgspec.inspect import type_info
 
-from meshd.api import executor_schema, job_schema, schema, serving_schema
+from meshd.api import executor_schema, job_schema, schema, serving_schema, usage_schema
 from meshd.api.openapi import document
 from meshd.api.routes import Operation
 from meshd.daemon.api import OPERATIONS
@@ -21,6 +21,7 @@ RECORDS = (
     | vars(scene_schema)
     | vars(job_schema)
     | vars(serving_schema)
+    | vars(usage_schema)
     | vars(schema)
 )
 """The combined namespaces of the schema modules, for looking up a record class by name."""
