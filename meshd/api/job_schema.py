@@ -409,6 +409,10 @@ class JobPlan(msgspec.Struct):
     """The predicted placement of each shard and verification copy."""
     others: list[ExcludedNode]
     """The known nodes that the plan does not use, each with the reason."""
+    expected_start: str | None = None
+    """Time at which the first shard would start, after any wait for a satellite in the job's
+    region; null if none is expected to.
+    """
 
 
 # --- services -------------------------------------------------------------------------------------

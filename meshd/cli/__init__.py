@@ -187,6 +187,7 @@ GROUPS = {
     ),
     "region": (
         "List the satellites over a place and run services on them.",
+        "region_capacity.catalog",
         "region.show",
         "region.run",
         "region.ls",

@@ -269,7 +269,8 @@ def _print_plan(answer: dict[str, Any]) -> None:
         if unknown:
             energy += f", without {unknown} of {len(rows)} runs, whose nodes do not report it"
     print_line("")
-    print_fields([("done after", _from_now(answer["took_ms"])), ("energy", energy)])
+    start = ("expected start", answer.get("expected_start"))
+    print_fields([start, ("done after", _from_now(answer["took_ms"])), ("energy", energy)])
     for remark in answer["remarks"]:
         print_status(remark)
 

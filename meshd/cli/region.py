@@ -26,6 +26,14 @@ from meshd.cli.output import (
     print_fields,
     print_table,
 )
+from meshd.cli.region_capacity import (
+    Origin,
+    Slots,
+    Start,
+    idle_fleet,
+    print_forecast,
+    refuse_offline_options,
+)
 from meshd.client.connection import Client
 from meshd.client.upload import upload
 from protocols.errors import InputError
@@ -37,7 +45,8 @@ PLACE_HELP = (
 """Help text shared by the PLACE argument and the `--place` option."""
 
 LATTICE_ROWS_SHOWN = 10
-"""Number of current passes, and of upcoming ones, in the table for a lattice. --json has all."""
+"""Number of current passes, and of upcoming ones, in the table for a lattice or a large
+region. --json has all."""
 
 Radius = Annotated[
     float,
@@ -59,15 +68,10 @@ Name = Annotated[
     typer.Argument(metavar="NAME", help="Name of the service.", autocompletion=complete_service),
 ]
 Span = Annotated[
-    str, typer.Option("--for", help="Length of the period to show, such as 10m or 2h.")
+    str, typer.Option("--for", help="Period for which passes are listed, such as 10m or 2h.")
 ]
-Start = Annotated[
-    str | None,
-    typer.Option(
-        "--at",
-        help="Start time, as 2026-06-28T12:00:00Z or relative to now, as +20m. Only with "
-        "--constellation or --catalog. Default: now.",
-    ),
+Ahead = Annotated[
+    str, typer.Option("--forecast", help="Length of the forecast of capacity, such as 24h.")
 ]
 Command = Annotated[
     list[str] | None,
@@ -105,54 +109,84 @@ def show(
     speed_km_h: Speed = 0.0,
     heading_deg: Heading = 0.0,
     span: Span = "1h",
+    ahead: Ahead = "6h",
     start: Start = None,
+    slots: Slots = None,
+    origin: Origin = None,
     constellation: Constellation = None,
     catalog: Catalog = None,
     home: Home = None,
     json: Json = False,
 ) -> None:
-    """List the satellites over a region, now and upcoming.
+    """Show a region's satellites, capacity and earliest start.
 
-    With --constellation or --catalog, no daemon is needed. Thousands of the satellites of
-    spacex-odc are over a region at once, so the table shows only those that stay longest and those
-    that come next. --json lists all.
+    With --constellation or --catalog, no daemon is needed. For an outline, and for a lattice such
+    as spacex-odc, the table shows only the satellites that stay longest and those that come next.
+    --json lists all.
 
     Example: meshd region show London --constellation starlink-1 --for 10m
     """
+    name, outline = read_outline(place, radius_km)
+    query: dict[str, Any] = {"place": name, "radius_km": radius_km, "speed_km_h": speed_km_h}
+    query |= {"heading_deg": heading_deg, "for": span, **({"outline": outline} if outline else {})}
     if constellation or catalog:
-        from meshd.adapters.sky_files import check_memory
-        from meshd.offline import OfflineSource  # imports NumPy (150 ms)
-        from meshd.routing.region import RegionQuery, region_coverage
-
-        context = OfflineSource(constellation, catalog).open((), allow_lattice=True)
-        assert context.loaded is not None and context.policy is not None
-        at = context.at(start)
-        region = RegionQuery(place, radius_km, speed_km_h, heading_deg, span)
-        context.report_source(at, region.length())
-        if not context.is_lattice:
-            check_memory(context.loaded.sky.n_sites, region.length())
+        passes, forecast = _predict(constellation, catalog, query, ahead, (start, slots, origin))
+    else:
+        refuse_offline_options(start, slots, origin)
         with working("predicting passes"):
-            answer = region_coverage(context.loaded.sky, context.policy, region, at)
-    else:
-        query = {
-            "place": place,
-            "radius_km": str(radius_km),
-            "speed_km_h": str(speed_km_h),
-            "heading_deg": str(heading_deg),
-            "for": span,
-        }
-        answer = Client(home).get("/v1/region", query)
+            passes = _ask(Client(home), "/v1/region", query)
+            forecast = _ask(Client(home), "/v1/regions/forecast", query | {"for": ahead})
     if json:
-        print_json(answer)
+        print_json({"slots_basis": forecast.pop("basis"), **forecast, **passes})
     else:
-        _print_region(answer)
+        _print_region(passes, forecast["capacity"]["kind"])
+        print_line("")
+        print_forecast(forecast)
 
 
-def _print_region(answer: dict[str, Any]) -> None:
+def _ask(client: Client, path: str, query: dict[str, Any]) -> Any:
+    """Send a query about a region. One with an outline is too long for a URL, so it is posted."""
+    if "outline" in query:
+        return client.post(path, **query)
+    return client.get(path, {key: str(value) for key, value in query.items()})
+
+
+def _predict(
+    constellation: str | None,
+    catalog: list[str] | None,
+    query: dict[str, Any],
+    ahead: str,
+    options: tuple[str | None, int | None, str | None],
+) -> tuple[dict[str, Any], dict[str, Any]]:
+    """Compute a region's passes and its forecast offline. `options` are --at, --slots, --from."""
+    from meshd.adapters.sky_files import check_memory
+    from meshd.offline import OfflineSource  # imports NumPy (150 ms)
+    from meshd.routing.region import RegionQuery, region_coverage
+    from meshd.routing.region_capacity import region_forecast
+
+    start, slots, origin = options
+    context = OfflineSource(constellation, catalog).open((), allow_lattice=True)
+    assert context.loaded is not None and context.policy is not None
+    sky = context.loaded.sky
+    at = context.at(start)
+    region = RegionQuery(**{"span" if key == "for" else key: query[key] for key in query})
+    longer = msgspec.structs.replace(region, span=ahead)
+    context.report_source(at, max(region.length(), longer.length()))
+    if not context.is_lattice:
+        check_memory(sky.n_sites, region.length())
+    with working("predicting passes"):
+        passes = region_coverage(sky, context.policy, region, at)
+        forecast = region_forecast(idle_fleet(sky, slots, origin, at), longer, at)
+    return passes, msgspec.to_builtins(forecast)
+
+
+def _print_region(answer: dict[str, Any], kind: str) -> None:
     region = f"{answer['radius_km']:g} km around {answer['place']}"
-    print_status(f"{region}, {answer['from']} to {answer['until']}")
+    print_status(f"{kind if kind == 'sunlit' else region}, {answer['from']} to {answer['until']}")
+    if not answer.get("passes_listed", True):
+        return print_line("a lattice lists single passes only over a city or a point")
     rows = [*answer["now"], *answer["next"]]
-    if answer.get("basis") == "lattice":
+    if answer.get("basis") == "lattice" or not answer["nearest"]:
         staying = sorted(answer["now"], key=lambda row: -row["stays_s"])
         rows = [*staying[:LATTICE_ROWS_SHOWN], *answer["next"][:LATTICE_ROWS_SHOWN]]
     print_table(
@@ -172,6 +206,8 @@ def _print_region(answer: dict[str, Any]) -> None:
     if len(rows) < len(answer["now"]) + len(answer["next"]):
         counts = f"{len(answer['now']):,} satellites inside now, {len(answer['next']):,} passes"
         print_line(f"{counts} to come; --json lists them all")
+    if not answer["nearest"]:
+        return
     current, *later = answer["nearest"]
     away = f", {format_ms(current['light_ms'])} away" if current["satellite"] else ""
     then = f"; from {later[0]['begin']}: {_nearest(later[0])}" if later else ""

@@ -32,6 +32,7 @@ from meshd.daemon.handlers.models import ModelsApi
 from meshd.daemon.handlers.nodes import NodesApi
 from meshd.daemon.handlers.outages import OutagesApi
 from meshd.daemon.handlers.records import RecordsApi
+from meshd.daemon.handlers.regions import RegionsApi
 from meshd.daemon.handlers.routes import ForwardingTableCache, RoutesApi
 from meshd.daemon.handlers.scene import SceneApi
 from meshd.daemon.handlers.services import ServicesApi
@@ -71,6 +72,7 @@ class DaemonApi:
         self.jobs = JobsApi(context)
         self.usage = UsageApi(context)
         self.placement = PlacementApi(context)
+        self.regions = RegionsApi(context)
         self.applications = Applications(context)
         self.models = ModelsApi(context, self.applications)
         self.endpoint = EndpointApi(context, self.applications, self._inference_app)
@@ -212,6 +214,15 @@ OPERATIONS = (
         "List the current and upcoming satellite passes over a region",
         RoutesApi.region,
     ),
+    Operation("POST", "/v1/region", "List the passes over your own outline", RoutesApi.region),
+    Operation("GET", "/v1/regions", "List the regions and their capacity", RegionsApi.catalog),
+    Operation("GET", "/v1/regions/forecast", "Forecast a region's capacity", RegionsApi.forecast),
+    Operation(
+        "POST",
+        "/v1/regions/forecast",
+        "Forecast the capacity of your own outline",
+        RegionsApi.forecast,
+    ),
     Operation("GET", "/v1/table", "Get the current forwarding table", ForwardingTableCache.table),
     Operation(
         "GET",
@@ -314,8 +325,9 @@ OPERATIONS = (
         "POST",
         "/v1/jobs/plan",
         "Predict where a job's shards would run, without submitting it or uploading its blobs",
-        PlacementApi.plan,
+        RegionsApi.plan,
     ),
+    Operation("GET", "/v1/jobs/{job}/start", "Get when a job's satellite comes", RegionsApi.start),
     Operation("GET", "/v1/jobs/{job}", "Get the status of a job and its shards", JobsApi.get),
     Operation(
         "GET",

@@ -104,7 +104,8 @@ def region_coverage(sky: Sky, policy: LinkPolicy, query: RegionQuery, now: Insta
 
     The list "nearest" tells a client on the ground which satellite to link to, and when. While no
     satellite is over the region, it names one outside the region that the link policy allows a
-    station at the centre to use.
+    station at the centre to use. It is empty for a region that is not a circle, and a lattice lists
+    no passes over such a region.
 
     Raises:
         InputError: "bad-region" or "bad-duration" if the query is invalid, or if it would list more
@@ -112,13 +113,17 @@ def region_coverage(sky: Sky, policy: LinkPolicy, query: RegionQuery, now: Insta
     """
     region = query.region(now)
     end = now + query.length()
-    if policy.isl == "lattice":
+    is_listed = policy.isl != "lattice" or not region.area
+    stays: list[CoverageInterval] = []
+    nearest: list[NearestSite] = []
+    if policy.isl == "lattice" and is_listed:
         stays, seconds = region_passes(Lattice.from_sky(sky, policy), region, now, end)
         nearest = _nearest_intervals(seconds, (now, end))
-    else:
+    elif is_listed:
         stays, nearest = _passes_along_trajectory(sky, policy, region, (now, end))
     return {
         **({"basis": "lattice"} if policy.isl == "lattice" else {}),
+        **({} if is_listed else {"passes_listed": False}),
         "place": query.place,
         "latitude_deg": region.latitude_deg,
         "longitude_deg": region.longitude_deg,
@@ -127,17 +132,18 @@ def region_coverage(sky: Sky, policy: LinkPolicy, query: RegionQuery, now: Insta
         "until": format_time(end),
         "now": [_stay(sky, stay, (now, end)) for stay in stays if stay.begin <= now],
         "next": [_stay(sky, stay, (now, end)) for stay in stays if stay.begin > now],
-        "nearest": [
-            {
-                "satellite": None if near.site is None else sky.names[near.site],
-                "inside": near.inside,
-                "begin": format_time(near.begin),
-                "finish": format_time(near.finish),
-                "range_km": None if near.site is None else round(near.range_km, 3),
-                "light_ms": None if near.site is None else light_time(near.range_km) / MILLISECOND,
-            }
-            for near in nearest
-        ],
+        "nearest": [_nearest_row(sky, near) for near in nearest],
+    }
+
+
+def _nearest_row(sky: Sky, near: NearestSite) -> Json:
+    return {
+        "satellite": None if near.site is None else sky.names[near.site],
+        "inside": near.inside,
+        "begin": format_time(near.begin),
+        "finish": format_time(near.finish),
+        "range_km": None if near.site is None else round(near.range_km, 3),
+        "light_ms": None if near.site is None else light_time(near.range_km) / MILLISECOND,
     }
 
 
@@ -155,6 +161,8 @@ def _passes_along_trajectory(
         ]
 
     stays = passes(coverage_along(trajectory, region))
+    if region.area:
+        return stays, []
     in_sight = passes(visible_from_centre(trajectory, region, policy))
     return stays, nearest_sites(trajectory, region, (stays, in_sight), span)
 

@@ -32,6 +32,7 @@ CITIES = ("London", "Sydney")
 QUERIES = {
     "/v1/route": "from=London&to=Sydney",
     "/v1/region": "place=London",
+    "/v1/regions/forecast": "place=europe",
     "/v1/scene/frame": "at_s=1767229200",
     **dict.fromkeys(("/v1/scene/route", "/v1/scene/pair"), "at_s=1767229200&a=London&b=Sydney"),
 }

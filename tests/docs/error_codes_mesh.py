@@ -349,7 +349,7 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "See the similar names in the message.",
         ),
         "unknown-city": (
-            "The city is not known.",
+            "The city or region is not known.",
             "See the similar names in the message, or give `latitude,longitude`.",
         ),
         "unknown-constellation": (
@@ -392,8 +392,8 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Use whole milliseconds, and a larger step or shorter duration.",
         ),
         "bad-region": (
-            "The region's parameters are out of range.",
-            "Check its radius, speed and heading.",
+            "The region's parameters are out of range, or its GeoJSON does not define an area.",
+            "Check its radius, speed and heading, or correct the file as the message says.",
         ),
         "bad-function": (
             "A custom link policy or routing rule failed, or returned an invalid result.",

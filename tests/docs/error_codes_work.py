@@ -72,6 +72,14 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "`meshd job explain` gives the reason for each node. Command jobs need `--allow- "
             "command`.",
         ),
+        "starts-too-late": (
+            "No node that may run the job is in its region, or in sunlight, before its deadline.",
+            "Give the job the longer deadline that the message names, or a larger region.",
+        ),
+        "pass-too-short": (
+            "A shard takes longer than any node stays in the job's region, or in sunlight.",
+            "Split the work into shorter shards, correct `estimate_s`, or choose a larger region.",
+        ),
         "book-full": (
             "The daemon has its maximum number of running jobs.",
             "Wait, or submit the job to another node.",

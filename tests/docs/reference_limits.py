@@ -303,6 +303,19 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "bad-duration",
         ),
         Limit(
+            "GeoJSON file of a region",
+            "meshd.adapters:GEOJSON_BYTES_MAX",
+            "bytes",
+            "unreadable-file",
+        ),
+        Limit(
+            "characters of a region's encoded outline, after it has been simplified",
+            "protocols:OUTLINE_CHARS_MAX",
+            "",
+            "bad-region",
+        ),
+        Limit("degrees of a region's border", "meshd.sky:BORDER_DEG_MAX", "", "bad-region"),
+        Limit(
             "period of `meshd region show` on a lattice",
             "meshd.lattice:REGION_SPAN_MAX_NS",
             "ns",

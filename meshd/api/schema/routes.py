@@ -147,7 +147,7 @@ class NearestSatellite(msgspec.Struct):
 
 
 class RegionAnswer(msgspec.Struct):
-    """The satellite coverage of a circular region, for a window that starts now."""
+    """The satellite coverage of a region, for a window that starts now."""
 
     place: str
     """The centre of the region, as named in the request."""
@@ -166,7 +166,9 @@ class RegionAnswer(msgspec.Struct):
     next: list[SatellitePass]
     """The passes that begin later in the window."""
     nearest: list[NearestSatellite]
-    """The nearest satellite to the region's centre, as consecutive periods."""
+    """The nearest satellite to a circle's centre, as consecutive periods; else empty."""
+    passes_listed: bool = True
+    """False if `now` and `next` are left empty, because a lattice lists only passes of circles."""
 
 
 class ElementsRequest(Request, frozen=True):

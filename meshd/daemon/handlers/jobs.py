@@ -41,6 +41,7 @@ from meshd.daemon.handlers.job_admission import (
     release_warnings,
 )
 from meshd.daemon.handlers.job_diagnosis import diagnose_job
+from meshd.daemon.handlers.job_start import check_start
 from meshd.daemon.handlers.power import receipt_of
 from meshd.jobs.attempts import ATTEMPTS_MAX, RETRYABLE, attempt_number, first_id, next_attempt_id
 from meshd.jobs.shard_runner import RunState
@@ -139,7 +140,7 @@ class JobsApi:
             raise MeshError("no-receipts", f"{message}; `meshd job show` has the shards' run times")
         return replace(receipt_of(view, self._names), job=first_id(view))
 
-    def check(self, request: SubmitJobRequest) -> JobCheck:
+    async def check(self, request: SubmitJobRequest) -> JobCheck:
         """Validate a job without submitting it, so that a client can fail before uploading blobs.
 
         Raises:
@@ -148,6 +149,8 @@ class JobsApi:
         spec = read_spec(self._context, request.spec)
         if self._scheduler.find(JobId(request.id or "")) is None:
             check_candidates(self._context, spec)
+            waits = await check_start(self._context, request.spec)
+            return JobCheck(release_warnings(self._context, spec) + waits)
         return JobCheck(release_warnings(self._context, spec))
 
     async def submit(self, request: SubmitJobRequest) -> SubmittedJob:
@@ -156,12 +159,14 @@ class JobsApi:
         Raises:
             InputError: "bad-job", "bad-job-id" or "blob-missing".
             MeshError: "no-candidates" if no node can run the job, "job-exists" if a different job
-                has this id, or "book-full" if the daemon holds too many jobs.
+                has this id, "book-full" if the daemon holds too many jobs, or as `check_start`.
         """
         if request.id is not None and not _JOB_ID.fullmatch(request.id):
             message = f"{request.id!r} is not a valid job id: use 1 to 40 letters, digits and . _ -"
             raise InputError("bad-job-id", message)
         job = JobId(request.id or secrets.token_hex(8))
+        is_new = self._scheduler.latest_attempt(job) is None
+        waits = await check_start(self._context, request.spec) if is_new else []
         for data in request.blobs:  # these are flushed before the job's row is committed
             self._driver.post(BlobStored(self._context.blobs.hold(data), len(data)))
         spec = admit(self._context, request.spec)
@@ -182,7 +187,7 @@ class JobsApi:
         data = msgspec.msgpack.encode(spec)
         self._context.check_store(len(data))
         await self._accept(job, JobSubmitted(job, data, tuple(request.input_names) or UNSET))
-        warnings = release_warnings(self._context, spec)
+        warnings = release_warnings(self._context, spec) + waits
         summary = self._summary(self._find(job))
         return SubmittedJob(**asdict(summary), existing=False, warnings=warnings)
 
