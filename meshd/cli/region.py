@@ -137,6 +137,7 @@ def show(
             passes = _ask(Client(home), "/v1/region", query)
             forecast = _ask(Client(home), "/v1/regions/forecast", query | {"for": ahead})
     if json:
+        del forecast["rings"], forecast["bands"], forecast["centre"]  # These serve to draw it.
         print_json({"slots_basis": forecast.pop("basis"), **forecast, **passes})
     else:
         _print_region(passes, forecast["capacity"]["kind"])

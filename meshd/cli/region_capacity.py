@@ -58,7 +58,7 @@ Origin = Annotated[
     ),
 ]
 Everything = Annotated[
-    bool, typer.Option("--all", help="Also list every country and city, as --json does.")
+    bool, typer.Option("--all", help="List every country and city too, as --json does.")
 ]
 
 
@@ -151,12 +151,12 @@ def print_forecast(answer: dict[str, Any]) -> None:
 
 def _print_capacities(rows: list[dict[str, Any]]) -> None:
     print_table(
-        ("REGION", "KIND", "SATELLITES", "SLOTS", "FREE", "SUNLIT", "ROUND TRIP", "AGE"),
+        ("REGION", "SATELLITES", "REPORTING", "SLOTS", "FREE", "SUNLIT", "ROUND TRIP", "AGE"),
         [
             (
                 row["name"],
-                row["kind"],
                 f"{row['satellites']:,}",
+                None if row["reporting"] is None else f"{row['reporting']:,}",
                 f"{row['slots']:,}",
                 f"{row['free_slots']:,}",
                 _percent(row["sunlit_share"]),

@@ -77,7 +77,7 @@ class Fleet:
         count = sky.n_satellites
         each = np.full(count, float(slots))
         if any(shell.relay for shell in sky.shells):
-            each *= np.repeat(*zip(*((not s.relay, s.total) for s in sky.shells), strict=True))
+            each *= np.repeat([not s.relay for s in sky.shells], [s.total for s in sky.shells])
         unknown = np.full(count, np.nan)
         return cls(sky, basis, each, each.copy(), unknown, unknown.copy(), np.zeros(count))
 
@@ -91,6 +91,8 @@ class RegionCapacity(msgspec.Struct):
     """How the region is defined."""
     satellites: int
     """Number of satellites in the region, whether or not they run a daemon."""
+    reporting: int | None
+    """Number of them whose load has been reported; null offline. The others count no slots."""
     slots: int
     """Number of slots that those satellites offer."""
     free_slots: int
@@ -158,9 +160,11 @@ class RegionForecast(msgspec.Struct):
     """Distance from the centre or the outline that counts as inside."""
     rings: list[list[tuple[float, float]]]
     """Longitude and latitude of the vertices of the region's outline; empty if it has none."""
+    bands: list[tuple[float, float, float]]
+    """Latitude, west end and east end of lines that hatch an outline and the radius around it."""
 
 
-class Snapshot:
+class FleetPositions:
     """The positions of satellites at one instant, which can be tested against many regions."""
 
     def __init__(self, positions: FloatArray, at: Instant) -> None:
@@ -204,9 +208,9 @@ class Snapshot:
         return known[rows[is_inside]]
 
 
-def snapshot_of(sky: Sky, at: Instant) -> Snapshot:
+def positions_of(sky: Sky, at: Instant) -> FleetPositions:
     """Return the positions of all of a constellation's satellites."""
-    return Snapshot(sky.states(at)[0][: sky.n_satellites], at)
+    return FleetPositions(sky.states(at)[0][: sky.n_satellites], at)
 
 
 def catalog_regions(*, everything: bool) -> dict[str, RegionSpec]:
@@ -217,7 +221,7 @@ def catalog_regions(*, everything: bool) -> dict[str, RegionSpec]:
 
 def region_catalog(fleet: Fleet, regions: dict[str, RegionSpec], at: Instant) -> RegionCatalog:
     """Count the satellites and slots of some named regions at one instant."""
-    snapshot = snapshot_of(fleet.sky, at)
+    snapshot = positions_of(fleet.sky, at)
     rows = [
         _capacity(fleet, snapshot, name, region, snapshot.inside(region))
         for name, region in regions.items()
@@ -226,7 +230,7 @@ def region_catalog(fleet: Fleet, regions: dict[str, RegionSpec], at: Instant) ->
 
 
 def _capacity(
-    fleet: Fleet, snapshot: Snapshot, name: str, region: RegionSpec, inside: IntArray
+    fleet: Fleet, snapshot: FleetPositions, name: str, region: RegionSpec, inside: IntArray
 ) -> RegionCapacity:
     trips = fleet.round_trip_ms[inside[fleet.slots[inside] > 0]]
     ages = fleet.age_s[inside]
@@ -234,6 +238,7 @@ def _capacity(
         name=region.area.name if region.area else name,
         kind=kind_of(name, region),
         satellites=inside.size,
+        reporting=None if fleet.basis == "prediction" else int(np.isfinite(ages).sum()),
         slots=round(fleet.slots[inside].sum()),
         free_slots=round(fleet.free[inside].sum()),
         sunlit_share=round(float(snapshot.sunlit[inside].mean()), 4) if inside.size else None,
@@ -247,7 +252,7 @@ def light_round_trips_ms(sky: Sky, origin: FloatArray, at: Instant) -> FloatArra
 
     It is the light time of the shortest path that does not pass through the Earth.
     """
-    positions = snapshot_of(sky, at).positions
+    positions = positions_of(sky, at).positions
     own = float(np.linalg.norm(origin))
     radii = np.linalg.norm(positions, axis=1)
     ground = min(own, EARTH_MEAN_RADIUS_KM)
@@ -276,7 +281,7 @@ def region_forecast(fleet: Fleet, query: RegionQuery, now: Instant) -> RegionFor
     share = min(1.0, _FORECAST_STATES / (FORECAST_PERIODS * max(1, sky.n_satellites)))
     counts = np.array([_counts(fleet, region, at, share) for at in instants[:-1]])
     edges = instants[:: shape[1]]
-    snapshot = snapshot_of(sky, now)
+    snapshot = positions_of(sky, now)
     inside = snapshot.inside(region)
     later = [at for at, slots in zip(instants, counts[:, 1], strict=False) if slots]
     start, site = _earliest_start(fleet, region, inside, [now, *later])
@@ -291,12 +296,22 @@ def region_forecast(fleet: Fleet, query: RegionQuery, now: Instant) -> RegionFor
         sampled_share=round(share, 4),
         centre=(region.longitude_deg, region.latitude_deg),
         radius_km=region.radius_km,
-        rings=[list(map(tuple, (ring / PER_DEGREE).tolist())) for ring in _rings(outline)],
+        rings=_rings(outline) if outline else [],
+        bands=_bands(outline, region.radius_km) if outline else [],
     )
 
 
-def _rings(outline: str) -> list[IntArray]:
-    return decode_rings(outline) if outline else []
+def _rings(outline: str) -> list[list[tuple[float, float]]]:
+    return [[(x, y) for x, y in (ring / PER_DEGREE).tolist()] for ring in decode_rings(outline)]
+
+
+def _bands(outline: str, radius_km: float) -> list[tuple[float, float, float]]:
+    """Return the parts of every second parallel that are in a region, to the nearest degree."""
+    latitude, longitude = np.mgrid[-89:90:2, -179.5:180]
+    margins = buffered_outline(outline, radius_km).margin_km(longitude.ravel(), latitude.ravel(), 1)
+    rows, columns = np.nonzero(np.diff(margins.reshape(-1, 360) >= 0, prepend=0, append=0))
+    ends = (columns - 180.0).tolist()
+    return list(zip(latitude[rows[::2], 0].tolist(), ends[::2], ends[1::2], strict=True))
 
 
 def _spread(sites: IntArray, count: int) -> IntArray:
@@ -308,7 +323,7 @@ def _counts(fleet: Fleet, region: RegionSpec, at: Instant, share: float) -> Floa
     """Estimate a region's satellites, slots and sunlit satellites from a share of the fleet."""
     count = fleet.sky.n_satellites
     sites = _spread(np.arange(count), round(count * share))
-    snapshot = Snapshot(fleet.sky.states(at)[0][sites], at)
+    snapshot = FleetPositions(fleet.sky.states(at)[0][sites], at)
     inside = snapshot.inside(region)
     return (
         np.array([inside.size, fleet.slots[sites[inside]].sum(), snapshot.sunlit[inside].sum()])

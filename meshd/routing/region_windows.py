@@ -28,7 +28,7 @@ _FIRST_CHUNK_NS = 5 * MINUTE
 
 
 class Need(NamedTuple):
-    """What a piece of work needs from one site."""
+    """The demands that a piece of work makes on one site."""
 
     run_ns: Duration
     """The time for which the site must stay inside."""

@@ -10,7 +10,7 @@ from meshd.contacts.trajectory import make_trajectory
 from meshd.routing.region import RegionQuery
 from meshd.routing.region_capacity import (
     Fleet,
-    Snapshot,
+    FleetPositions,
     light_round_trips_ms,
     region_forecast,
 )
@@ -36,7 +36,7 @@ def test_counting_by_grid_cells_finds_the_same_satellites(name: str, radius_km: 
     positions[5] = np.nan
     region = find_region(name, radius_km)
     expected = np.flatnonzero(region_margin(region, positions, np.array([START])) >= 0)
-    assert Snapshot(positions, START).inside(region).tolist() == expected.tolist() != []
+    assert FleetPositions(positions, START).inside(region).tolist() == expected.tolist() != []
 
 
 @pytest.mark.long

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import replace
 from functools import partial
 from typing import Literal, TypeVar
 
@@ -12,6 +13,7 @@ import trio
 
 from meshd.api.job_schema import JobPlan, SubmitJobRequest
 from meshd.api.schema.base import Request
+from meshd.core import ZonesWanted
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import read_spec
 from meshd.daemon.handlers.job_placement import PlacementApi
@@ -30,10 +32,17 @@ from meshd.routing.region_capacity import (
 )
 from meshd.sky.sky import Sky
 from meshd.sky.timescale import format_time, parse_time
+from meshd.zones.directory import ZoneSummary
 from protocols.errors import MeshError, NotFound
 from protocols.types import MILLISECOND, SECOND, Instant
 
 T = TypeVar("T")
+
+ZONE_PATIENCE_S = 3.0
+"""Time without a new district's summary after which regions are counted without the rest."""
+
+ZONE_POLL_S = 0.25
+"""Interval at which the arrival of zone summaries is checked."""
 
 
 class CatalogRequest(Request, frozen=True):
@@ -47,7 +56,7 @@ class ExpectedStart(msgspec.Struct):
     """The time at which the next waiting shard of a job gets a satellite in the job's region."""
 
     expected_start: str | None = None
-    """That time; null if no shard waits for a region or for sunlight, or if no pass is coming."""
+    """Time at which the shard can start; null if none waits for a pass, or no pass is coming."""
     satellite: str | None = None
     """Name of the satellite that comes then; null if there is none."""
     message: str = ""
@@ -113,9 +122,17 @@ class RegionsApi:
         return fleet
 
     async def _by_zones(self, sky: Sky) -> Fleet:
-        """Return the fleet of a lattice, where gossip covers only the neighbourhood."""
+        """Return the fleet of a lattice, with each zone's slots spread over its satellites.
+
+        Gossip, which covers only the neighbourhood, fills in where no summary has arrived.
+        """
         context = self._context
-        fleet = await self._by_gossip(sky)
+        fleet = replace(await self._by_gossip(sky), basis="zones")
+        for zone in await self._zone_summaries():
+            sites = slice(zone.sites.start, zone.sites.stop)
+            fleet.slots[sites] = zone.slots / len(zone.sites)
+            fleet.free[sites] = zone.free / len(zone.sites)
+            fleet.age_s[sites] = max(0, context.clock.now() - zone.as_of) / SECOND
         if context.site:
             now = context.clock.now()
 
@@ -125,6 +142,25 @@ class RegionsApi:
 
             await trio.to_thread.run_sync(round_trips)
         return fleet
+
+    async def _zone_summaries(self) -> list[ZoneSummary]:
+        """Ask the aggregators of all districts for their zones, until no more of them answer."""
+        context = self._context
+        assert context.node.roll_calls is not None
+        directory = context.node.roll_calls.directory
+        pending = set(directory.layout.working_districts)
+        zones: list[ZoneSummary] = []
+        with trio.move_on_after(ZONE_PATIENCE_S) as scope:
+            while pending:
+                await context.driver.submit(ZonesWanted(tuple(sorted(pending))))
+                await trio.sleep(ZONE_POLL_S)
+                for district in sorted(pending):
+                    if (found := directory.summaries(district, context.clock.now())) is not None:
+                        zones += found
+                        pending.remove(district)
+                        scope.deadline = trio.current_time() + ZONE_PATIENCE_S
+                        await trio.lowlevel.checkpoint()
+        return zones
 
     async def plan(self, request: SubmitJobRequest) -> JobPlan:
         """Predict the start of a job, and the node, timing and energy of each of its runs.
