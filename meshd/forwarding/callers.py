@@ -7,7 +7,7 @@ the link, and if it does not, it is forgotten.
 
 from __future__ import annotations
 
-from collections.abc import Container
+from collections.abc import Container, Iterator
 from dataclasses import dataclass
 
 from meshd.core import Effect, OpenLink, Persist
@@ -46,6 +46,9 @@ class Callers:
 
     def __contains__(self, node: object) -> bool:
         return node in self._callers
+
+    def __iter__(self) -> Iterator[NodeId]:
+        return iter(self._callers)
 
     def restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
         for key, value in rows:

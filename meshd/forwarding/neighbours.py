@@ -158,6 +158,8 @@ class Neighbours:
         self._open_sites: frozenset[int] = frozenset()
         """Indices of the sites with which this node currently has a planned contact."""
         self._next_change: Instant | None = None
+        self._admitted: set[NodeId] = set()
+        """The nodes that have had a brief link despite an outage, in case they bring its end."""
         self._moved = True
         self._deadline: Instant | None = None
 
@@ -233,8 +235,10 @@ class Neighbours:
             case StatementAccepted(author=node, body=Presence(addresses=addresses)):
                 rows_changed = self._callers.locate(node, addresses)
                 return self._review(now) + rows_changed
+            case OutagesChanged():
+                self._admitted.clear()
             case _:
-                assert isinstance(event, RosterLoaded | NodeForgotten | OutagesChanged)
+                assert isinstance(event, RosterLoaded | NodeForgotten)
         return self._review(now)
 
     def _concerns(self, event: StatementAccepted) -> bool:
@@ -263,6 +267,11 @@ class Neighbours:
 
     def _earliest_deadline(self) -> Instant | None:
         times = [self._hello_due(n) for n in self._links.values() if not n.ready]
+        outages = self._router.outages
+        if outages.schedules:
+            links = (n for n in self._links.values() if n.ready)
+            brief = (n for n in links if outages.forbids_link(n.node, outages.changed_at))
+            times += [n.opened_at + EDGE_NS * self._router.pace for n in brief]
         busy = {neighbour.node for neighbour in self._links.values()} | self._opening.keys()
         times += self._opening.values()
         retries = self._backoff.items()
@@ -287,6 +296,10 @@ class Neighbours:
         standing = node in self._wanted
         back = event.dialled and node in self._callers and node not in self._required
         self._links[link] = Neighbour(link, node, event.dialled, now, standing, dialled_back=back)
+        if self._router.outages.forbids_link(node, now):
+            if node in self._admitted:  # an earlier release, which should see a plain failure
+                return self._close(link, "contact-ended", now) + self._review(now)
+            self._admitted.add(node)
         reached = self._wanted.reached(node, event.address) if event.dialled else []
         return [SendFrame(link, self._hello(standing, now)), *reached]
 
@@ -559,7 +572,8 @@ class Neighbours:
             if not self._backoff.is_waiting(node, now):
                 self._opening[node] = now + dial_timeout_ns(self._router.pace) + light_ns
                 effects.append(OpenLink(node, addresses))
-        return effects + self._callers.dial(linked | required.keys(), now)
+        out = {node for node in self._callers if self._router.outages.forbids_link(node, now)}
+        return effects + self._callers.dial(linked | required.keys() | out, now)
 
     def _close_late(self, now: Instant) -> list[Effect]:
         effects: list[Effect] = []

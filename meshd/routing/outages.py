@@ -124,6 +124,10 @@ class Outages:
         outages = schedule.outages if schedule else ()
         return [each for each in outages if each.begin - before_ns <= now < each.finish + after_ns]
 
+    def begins_within(self, node: NodeId, now: Instant, lead_ns: Duration) -> bool:
+        """Return whether a node is out now, or will be within `lead_ns`."""
+        return bool(self._within(node, now, lead_ns, 0))
+
     def is_leaving(self, node: NodeId | None) -> bool:
         """Return whether a node is out, or will be so soon that it should host no model replica."""
         leads = self._replica_lead_ns, self._route_lead_ns

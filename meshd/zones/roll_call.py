@@ -60,6 +60,12 @@ RETRY_ROUNDS = 8
 A packet to a dead site costs several searches, and a mesh of a few daemons has no aggregators.
 """
 
+OUTAGE_ROUNDS = 6
+"""Number of rounds before its planned outage from which a satellite is left out of roll calls.
+
+The zone summaries and the liveness bitmap then tell far nodes to avoid it before it goes.
+"""
+
 _PHASE_STEP_NS = 7_919_000_001
 """The offset of a segment's rounds for each site before it, which spreads the reports over time."""
 
@@ -124,7 +130,7 @@ class RollCalls:
                 self._schedule_round(site, now)
             case TimerFired() if site is not None:
                 self._schedule_round(site, now)
-                is_first = self._neighbour(site, -1) is None
+                is_first = self._neighbour(site, -1, now) is None
                 started = self._call(site, (), self.liveness.versions(), now) if is_first else []
                 return [*started, *self._aggregate(site, now)]
         return []
@@ -138,7 +144,7 @@ class RollCalls:
         if site is None:
             return []
         match message:
-            case RollCall(tallies=tallies) if source == self._neighbour(site, -1):
+            case RollCall(tallies=tallies) if source == self._neighbour(site, -1, now):
                 if tallies[-1].first + tallies[-1].satellites != site:
                     return []
                 versions = oldest_versions(self.liveness.versions(), message.versions)
@@ -159,18 +165,25 @@ class RollCalls:
 
     # --- as one satellite of a run ----------------------------------------------------------------
 
-    def _neighbour(self, site: int, step: int) -> NodeId | None:
+    def _neighbour(self, site: int, step: int, now: Instant) -> NodeId | None:
         """Return the next (1) or previous (-1) satellite of the run, or None at its end."""
         node = self._router.node_at(site + step)
         is_in_run = node in self._linked and site + step in self._layout.segment_of(site)
-        return node if is_in_run else None
+        return node if is_in_run and not self._is_signing_off(node, now) else None
+
+    def _is_signing_off(self, node: NodeId | None, now: Instant) -> bool:
+        """Return whether a satellite stays out of roll calls, because its outage is near."""
+        lead_ns = OUTAGE_ROUNDS * self._round_ns
+        return node is not None and self._router.outages.begins_within(node, now, lead_ns)
 
     def _call(
         self, site: int, tallies: tuple[Tally, ...], versions: tuple[int, ...], now: Instant
     ) -> list[Effect]:
         """Add this satellite to a roll call, and pass that on or report it."""
+        if not tallies and self._is_signing_off(self._me, now):
+            return []
         tallies = with_satellite(self._layout, tallies, site, self._load(now))
-        if (successor := self._neighbour(site, 1)) is not None:
+        if (successor := self._neighbour(site, 1, now)) is not None:
             return [self._messenger.send(successor, RollCall(tallies, versions), now)]
         sites = self._layout.aggregators(self._layout.district_of(site), now)
         self._unanswered = Counter({each: self._unanswered[each] for each in sites})
@@ -190,7 +203,7 @@ class RollCalls:
             return []
         self._unanswered.pop(sender, None)
         effects = self._hint() if self.liveness.merge(answer.pages, now) else []
-        previous = self._neighbour(site, -1)
+        previous = self._neighbour(site, -1, now)
         if answer.pass_back and answer.pages and previous is not None:
             effects.append(self._messenger.send(previous, answer, now))
         return effects

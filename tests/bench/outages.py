@@ -1,7 +1,7 @@
 """Compares announced outages with the same outages unannounced, in the simulator.
 
 Each satellite manoeuvres 40 times a year. The manoeuvres of several days are compressed into a few
-minutes, during which cities exchange packets, run jobs and keep a service.
+minutes, during which other satellites exchange packets and run jobs.
 """
 
 from __future__ import annotations
@@ -14,32 +14,43 @@ from unittest.mock import patch
 from rich.console import Console
 from rich.table import Table
 
-from meshd.jobs.shard_runner import HeldShard
-from protocols.types import MILLISECOND
+from meshd.contacts import policy_with
+from meshd.jobs.shard_runner import HeldShard, WorkPolicy
+from meshd.node import Node
+from meshd.routing.lattice_spec import LatticeSpec
+from meshd.sky import WALKER_EPOCH, sky_from_preset
+from protocols.outage import PlannedOutage
+from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
 from sim.experiment import run_experiment
+from sim.faults.announcements import announce_outage
 from sim.outcomes.outcome import Outcome
 from sim.scenario.files import ScenarioFile, scenario_from_mapping, to_toml
+from sim.scenario.lattice_plan import plan_of_lattice
+from sim.world import World, WorldOptions
 
 MANOEUVRES_PER_YEAR = 40
 """Number of manoeuvres of each satellite in a year."""
 
-DAYS = 3
+DAYS = 2
 """Number of days whose manoeuvres take place in one run."""
 
 SATELLITES = [f"iridium-{plane}-{slot}" for plane in range(1, 7) for slot in range(1, 12)]
 """The names of the satellites, of which those that manoeuvre are sampled."""
 
-CITIES = ["London", "Stockholm", "Anchorage", "Moscow"]
-"""The ground stations. They are far enough north to have more than one satellite in view."""
-
 FIRST_S = 70
 """Earliest start of an outage, in seconds after the start of a run."""
 
-LAST_S = 310
+LAST_S = 190
 """Latest start of an outage, in seconds after the start of a run."""
 
 OUTAGE_S = 30
 """Length of each outage in seconds."""
+
+LATTICE = "D:1200:55:42/3/1"
+"""The constellation in which the warning that a lattice needs is measured."""
+
+OUT_SITE = 20
+"""The site of the satellite that has an outage in the lattice."""
 
 
 class Harm(NamedTuple):
@@ -96,31 +107,95 @@ def _manoeuvres(warning: str) -> list[dict[str, str]]:
 
 
 def _scenario(timeline: list[dict[str, str]]) -> dict[str, Any]:
-    job = {"from": "London", "to": "London", "shards": 40, "estimate_s": 20.0, "model_bytes": 1_000}
+    """Return a scenario with packets between satellites that stay, and jobs that fill the fleet."""
+    staying = sorted(set(SATELLITES) - {outage["nodes"] for outage in _manoeuvres("")})
+    rng = Random(2)
+    pairs = [rng.sample(staying, 2) for _ in range(20)]
+    job = {"from": staying[0], "to": staying[0], "shards": 50, "estimate_s": 30.0}
+    job |= {"model_bytes": 1_000, "input_bytes": 100}
     return {
         "constellation": "iridium",
-        "stations": CITIES,
         "duration": f"{LAST_S + 2 * OUTAGE_S}s",
         "invariants": False,
-        "link": {"min_elevation_deg": 5.0, "antennas": 4},
-        "packets": [{"count": 1_400, "rate_hz": 5.0, "at": "60s", "lifetime": "2s"}],
-        "jobs": [job | {"at": f"{at}s", "input_bytes": 100} for at in range(60, LAST_S, 40)],
+        "packets": [
+            {"count": 1_500, "rate_hz": 10.0, "at": "65s", "lifetime": "1s", "pairs": pairs}
+        ],
+        "jobs": [job | {"at": f"{at}s"} for at in range(60, LAST_S, 45)],
         "timeline": timeline,
     }
 
 
+class LatticeWarning(NamedTuple):
+    """The time that news of one outage needs in a lattice, and the harm that the outage does."""
+
+    neighbours_ns: Duration
+    """Time until all neighbours of the satellite hold its schedule."""
+    everyone_ns: Duration
+    """Time until the liveness bitmap of every other satellite leaves it out."""
+    packets_lost: int
+    suspicions: int
+
+
+def lattice_warning() -> LatticeWarning:
+    """Announce an outage three minutes ahead in a lattice, and send packets across the node."""
+    sky = sky_from_preset(LATTICE, [])
+    spec = LatticeSpec.of(sky, policy_with(sky, {"isl": "lattice"}))
+    assert spec is not None
+    start = WALKER_EPOCH + 12 * HOUR + 5 * MINUTE
+    plan = plan_of_lattice(spec.lattice, start, start + 10 * MINUTE)
+    world = World(1, plan, physics=WorldOptions(lattice=spec, check_invariants=False))
+    world.add_sites(WorkPolicy(1), WorkPolicy(0))
+    world.start()
+    world.run_for(2 * MINUTE)  # until the aggregators have heard enough roll calls
+    before, name, after = plan.names[OUT_SITE - 1 : OUT_SITE + 2]
+    node = world.host(name).id
+    neighbours = [world.node(world.name_of(n.node)) for n in world.node(name).neighbours.view()]
+    others = [world.node(other) for other in plan.names if other != name]
+    outage = PlannedOutage(world.now + 3 * MINUTE, world.now + 3 * MINUTE + 10 * SECOND)
+    announce_outage(world, name, outage)
+    began = world.now
+    while not all(node in each.router.outages.schedules for each in neighbours):
+        world.run_for(10 * MILLISECOND)
+    neighbours_ns = world.now - began
+    while world.now < outage.begin - 4 * SECOND and any(map(_is_listed_alive, others)):
+        world.run_for(SECOND)
+    everyone_ns = 3 * MINUTE if any(map(_is_listed_alive, others)) else world.now - began
+    world.run_until(outage.begin - 4 * SECOND)
+    for tick in range(80):
+        world.cut_off([name] if outage.begin <= world.now < outage.finish else [])
+        world.send(*((before, after) if tick % 2 else (after, before)), lifetime_ns=SECOND)
+        world.run_for(SECOND // 4)
+    world.run_for(SECOND)
+    lost = sum(sent.arrived_at is None for sent in world.recorder.sent.values())
+    notes = world.recorder.notes
+    return LatticeWarning(
+        neighbours_ns, everyone_ns, lost, notes["node-suspected"] + notes["node-gone"]
+    )
+
+
+def _is_listed_alive(node: Node) -> bool:
+    assert node.roll_calls is not None
+    return bool(node.roll_calls.liveness.bitmap()[OUT_SITE // 8] >> OUT_SITE % 8 & 1)
+
+
 def show(console: Console) -> None:
-    """Print the harm done by no outages, by unannounced ones, and by announced ones."""
+    """Print the harm done by unannounced outages, and by the same ones when announced."""
     count = len(_manoeuvres(""))
     table = Table(
-        title=f"Iridium with {count} outages of {OUTAGE_S} s, 1,400 packets and 280 shards"
+        title=f"Iridium with {count} outages of {OUTAGE_S} s, 1,500 packets and 150 shards"
     )
     for head in (
         *("outages", "packets lost", "worst latency (ms)", "shards run again"),
         *("leases expired", "shards unfinished", "suspicions"),
     ):
         table.add_column(head, justify="left" if head == "outages" else "right")
-    cases = {"none": [], "unannounced": _manoeuvres(""), "a minute's warning": _manoeuvres("1m")}
+    cases = {"unannounced": _manoeuvres(""), "a minute's warning": _manoeuvres("1m")}
     for name, timeline in cases.items():
         table.add_row(name, *(f"{figure:,}" for figure in measure(_scenario(timeline))[0]))
     console.print(table)
+    found = lattice_warning()
+    console.print(
+        f"In a lattice of 42 satellites, the neighbours know of an outage after "
+        f"{found.neighbours_ns // MILLISECOND} ms, and every liveness bitmap shows it after "
+        f"{found.everyone_ns // SECOND} s. Of 80 packets, {found.packets_lost} are lost."
+    )

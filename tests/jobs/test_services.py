@@ -22,7 +22,9 @@ from meshd.jobs.services import REQUESTS_MAX, SERVICES_MAX, Service
 from meshd.jobs.shard_runner import WorkPolicy
 from meshd.sky import find_city, parse_time, sky_from_preset
 from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec, ShardSpec
+from protocols.outage import PlannedOutage
 from protocols.types import MILLISECOND, MINUTE, SECOND, Duration
+from sim.faults.announcements import announce_outage
 from sim.world import World, WorldOptions
 
 RING = "D:550:90:12/1/0"
@@ -151,6 +153,19 @@ def test_too_many_services_and_requests_are_refused(full: str) -> None:
     for number in range(REQUESTS_MAX + 1):
         effects = services.handle(ServiceRequested("count", str(number), ""), now)
     assert effects == [Note("request-refused", {"service": "count", "request": str(REQUESTS_MAX)})]
+
+
+def test_a_service_hands_over_before_a_planned_outage_and_no_turn_fails() -> None:
+    world = service_world(region=None, every_ns=5 * SECOND)
+    world.run_for(3 * SECOND)
+    first = service_view(world).row.node
+    assert first is not None
+    outage = PlannedOutage(world.now + 15 * SECOND, world.now + MINUTE)
+    announce_outage(world, world.name_of(first), outage)
+    world.run_until(outage.begin)
+    view = service_view(world)
+    assert view.row.node != first
+    assert [tenure.why for tenure in view.tenures] == ["begun", "outage"] and not view.excluded
 
 
 def test_a_service_moves_off_a_drained_node_and_may_return_after_the_drain() -> None:
