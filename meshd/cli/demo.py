@@ -10,6 +10,8 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -33,9 +35,11 @@ from protocols.errors import InputError, MeshError
 if TYPE_CHECKING:
     from meshd.api.schema import DashboardAnswer
     from meshd.client import Mesh
-    from meshd.demo.constellation import DemoFacts
+    from meshd.demo.constellation import Demo, DemoFacts
     from meshd.demo.measurements import PlaceFacts
 
+MILLION = "spacex-odc"
+"""The constellation of the demo that runs daemons only along one path."""
 
 Keep = Annotated[
     bool, typer.Option("--keep", help="Keep the mesh running after the demo, until Ctrl-C.")
@@ -54,7 +58,7 @@ Homes = Annotated[
     Path | None,
     typer.Option(
         "--homes",
-        help="Folder in which to create the home folders of the 72 daemons. Default: a new folder.",
+        help="Folder in which to create the home folders of the daemons. Default: a new folder.",
     ),
 ]
 Record = Annotated[
@@ -96,7 +100,19 @@ Train = Annotated[
 ]
 
 
+Constellation = Annotated[
+    str,
+    typer.Option(
+        "--constellation",
+        help="Constellation of the demo: iridium, or spacex-odc for a million satellites with "
+        "daemons along one path. Default: iridium.",
+        show_default=False,
+    ),
+]
+
+
 def demo(
+    constellation: Constellation = "iridium",
     json: Json = False,
     keep: Keep = False,
     open_: Open = False,
@@ -111,7 +127,8 @@ def demo(
     """Run a demo mesh of 72 daemons on this machine.
 
     The demo starts 66 satellites in Iridium-like orbits and six ground stations, submits a job, and
-    kills a satellite while the job runs. It takes about 15 seconds.
+    kills a satellite while the job runs. It takes about 15 seconds. With --constellation
+    spacex-odc, daemons run only along the path from London to Sydney through a million satellites.
 
     Other demos are available. With --region, a service moves from satellite to satellite for one
     minute, with time running 60 times as fast. With --serve, a served model does the same. With
@@ -119,22 +136,17 @@ def demo(
 
     Example: meshd demo --json | jq .route
     """
-    if allow_command and (region or serve or chat or train):
-        raise InputError("usage", "--allow-command applies only to the demo of 72 daemons")
+    _check_main_options(constellation, allow_command, bool(region or serve or chat or train))
     if open_ and region:
         raise InputError("usage", "--open cannot be combined with --region")
     options = (serve, chat, train, region, keep, open_, homes, record)
     if (serve or chat or train) and sum(map(bool, options)) > 1:
         message = "--serve, --chat and --train cannot be combined with any option but --json"
         raise InputError("usage", message)
-    started = time.monotonic()
     keep = keep or open_ or allow_command
-
-    def report(line: str) -> None:
-        print_status(f"{time.monotonic() - started:6.1f} s  {line}")
-
+    report = partial(_print_progress, time.monotonic())
     try:
-        _prepare_kernels(report)
+        _prepare_kernels(constellation, report)
         if region:
             code = _run_region(region, report, json)
         elif train:
@@ -142,75 +154,110 @@ def demo(
         elif serve or chat:
             code = _run_model(serve, chat, report, json)
         else:
-            code = _run_constellation(report, json, keep, open_, allow_command, homes, record)
+            show = _new_demo(report, keep, open_, homes)
+            show = replace(show, allow_command=allow_command, record=record)
+            code = _run_constellation(constellation, show, json)
     except KeyboardInterrupt:
         code = 0 if keep else INTERRUPTED
     raise typer.Exit(code)
 
 
-def _prepare_kernels(report: Callable[[str], None]) -> None:
+def _print_progress(started: float, line: str) -> None:
+    print_status(f"{time.monotonic() - started:6.1f} s  {line}")
+
+
+def _check_main_options(constellation: str, allow_command: bool, is_other_demo: bool) -> None:
+    """Refuse a constellation without a demo, and options that only the main demo has."""
+    if allow_command and is_other_demo:
+        raise InputError("usage", "--allow-command applies only to the demo of 72 daemons")
+    if constellation not in ("iridium", MILLION):
+        message = (
+            f"the demo runs on iridium or {MILLION}, not on {constellation!r}; for a daemon in "
+            "another constellation, use meshd up --constellation"
+        )
+        raise InputError("usage", message)
+    if constellation == MILLION and is_other_demo:
+        message = "--region, --serve, --chat and --train cannot be combined with --constellation"
+        raise InputError("usage", f"{message} {MILLION}")
+
+
+def _prepare_kernels(constellation: str, report: Callable[[str], None]) -> None:
     """Compile and load the routing kernels before the mission clock starts.
 
     All daemons of the demo share one event loop, which compiling would otherwise block.
     """
     report("loading the router and libp2p")
-    from meshd.adapters.compiler import compile_kernels
+    from meshd.adapters.compiler import compile_kernels, compile_lattice_kernels
     from meshd.routing.warm_up import load_compiled
 
-    compile_kernels(report)
-    load_compiled()
+    if constellation == MILLION:
+        compile_lattice_kernels(report)
+    else:
+        compile_kernels(report)
+        load_compiled()
 
 
-def _run_constellation(
-    report: Callable[[str], None],
-    json: bool,
-    keep: bool,
-    open_: bool,
-    allow_command: bool,
-    homes: Path | None,
-    record: Path | None,
-) -> int:
-    """Run the default demo of 72 daemons, print its results, and return the exit code."""
+def _run_constellation(constellation: str, show: Demo, json: bool) -> int:
+    """Run the demo of a route, a job and a kill, print its results, and return the exit code."""
     import trio  # Imported here so that the other commands start faster.
 
-    from meshd.demo.constellation import Demo, run_demo
+    from meshd.cli import demo_million
+    from meshd.demo.constellation import run_demo
+    from meshd.demo.million import MillionFacts, run_million_demo
+
+    failures: list[str] = []
+
+    def print_facts(facts: DemoFacts | MillionFacts) -> None:
+        if isinstance(facts, MillionFacts):
+            failures.extend(demo_million.broken_promises(facts))
+            text = demo_million.summary(facts)
+        else:
+            failures.extend(broken_promises(facts))
+            text = summary(facts)
+        if json:
+            print_json(facts)
+        else:
+            print_line(*text.split("\n"))
+            sys.stdout.flush()
+        if show.keep:
+            _print_next_steps(show, "Sydney" if constellation == MILLION else "Tokyo")
+
+    if constellation == MILLION:
+        trio.run(run_million_demo, show, constellation, print_facts)
+    else:
+        trio.run(run_demo, show, print_facts)
+    for failure in failures:
+        print_status(f"meshd: {failure}")
+    return FAILED if failures else OK
+
+
+def _new_demo(report: Callable[[str], None], keep: bool, open_: bool, homes: Path | None) -> Demo:
+    from meshd.demo.constellation import Demo
 
     def open_page(page: DashboardAnswer) -> None:
         report(f"the dashboard is at {page.address}")
         open_browser(page)
 
-    show = Demo(report, keep, record=record, on_page=open_page if open_ else None)
-    show.allow_command = allow_command
+    show = Demo(report, keep, on_page=open_page if open_ else None)
     if homes is not None:
         show.folder = homes.absolute()
-    failures: list[str] = []
+    return show
 
-    def print_facts(facts: DemoFacts) -> None:
-        failures.extend(broken_promises(facts))
-        if json:
-            print_json(facts)
-        else:
-            print_line(*summary(facts).split("\n"))
-            sys.stdout.flush()
-        if keep:
-            print_status(
-                "",
-                "The mesh is running; Ctrl-C ends it. In another terminal:",
-                f"  export MESHD_HOME={show.folder / 'London'}",
-                "  meshd dashboard",
-                "  meshd status",
-                "  meshd ping Tokyo",
-                "  meshd route London Tokyo",
-                "  meshd nodes",
-                "  meshd job run --shards 8 -- echo hello"
-                if allow_command
-                else "To run commands as jobs, start the demo with --allow-command.",
-            )
 
-    trio.run(run_demo, show, print_facts)
-    for failure in failures:
-        print_status(f"meshd: {failure}")
-    return FAILED if failures else OK
+def _print_next_steps(show: Demo, city: str) -> None:
+    print_status(
+        "",
+        "The mesh is running; Ctrl-C ends it. In another terminal:",
+        f"  export MESHD_HOME={show.folder / 'London'}",
+        "  meshd dashboard",
+        "  meshd status",
+        f"  meshd ping {city}",
+        f"  meshd route London {city}",
+        "  meshd nodes",
+        "  meshd job run --shards 8 -- echo hello"
+        if show.allow_command
+        else "To run commands as jobs, start the demo with --allow-command.",
+    )
 
 
 def _run_model(city: str, model: str, report: Callable[[str], None], json: bool) -> int:

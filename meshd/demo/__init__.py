@@ -4,6 +4,9 @@
 packet from London to Sydney takes the predicted time, and that a job still delivers every result
 when one of its satellites is killed.
 
+`million` (`meshd demo --constellation spacex-odc`) does the same among a million satellites, with
+daemons only at the sites that `corridor` chooses along one path.
+
 `region` (`meshd demo --region London`) runs a service over a city with the clock at 60 times real
 time. It shows that each satellite hands the service's state over to the next one.
 

@@ -156,14 +156,19 @@ class FleetProbe:
                 tell(f"waiting for links: {up} of {planned} are up")
             await trio.sleep(POLL_S)
 
-    def _link_counts(self) -> tuple[int, int]:
-        """Return the number of open contacts between running daemons, and how many have a link."""
+    def open_contacts(self) -> list[tuple[str, str]]:
+        """Return the names at both ends of each contact that is open now."""
         plan = next(iter(self.daemons.values())).node.router.plan
         if plan is None:
-            return 0, 0
+            return []
+        pairs = plan.open_at(self.fleet.shared.clock.now())
+        return [(plan.names[a], plan.names[b]) for a, b in pairs]
+
+    def _link_counts(self) -> tuple[int, int]:
+        """Return the number of open contacts between running daemons, and how many have a link."""
         up = planned = 0
-        for a, b in plan.open_at(self.fleet.shared.clock.now()):
-            first, second = (self.daemons.get(plan.names[site]) for site in (a, b))
+        for names in self.open_contacts():
+            first, second = map(self.daemons.get, names)
             if first is None or second is None:
                 continue
             planned += 1
@@ -290,11 +295,18 @@ class FleetProbe:
                 if stalled or job.row.status is not JobStatus.RUNNING:
                     return killed, held
                 if finished and not killed:
-                    killed, held = self.kill_holder(job, {*ends, *self.gateways(ends)})
-                    if killed:
-                        tell(f"{killed} killed while it held {held} of the shards")
+                    killed, held = self.kill_one(job, ends, tell)
                 if watchdog.is_report_due(now):
                     tell(f"waiting for the job: {delivered} of {len(job.rows)} shards delivered")
+
+    def kill_one(
+        self, job: JobView, ends: tuple[str, str], tell: Callable[[str], None]
+    ) -> tuple[str, int]:
+        """Kill a holder of shards that no end is linked to, and return what `kill_holder` does."""
+        killed, held = self.kill_holder(job, {*ends, *self.gateways(ends)})
+        if killed:
+            tell(f"{killed} killed while it held {held} of the shards")
+        return killed, held
 
     def _submit(self, digits: DigitsJob, origin: Daemon, sink: NodeId) -> None:
         def put(data: bytes) -> Cid:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from itertools import pairwise
 
 import numpy as np
-from numpy.typing import NDArray
+from numpy.typing import ArrayLike, NDArray
 
 from meshd.contacts.explain import why_unlinked
 from meshd.contacts.plan import ContactPlan
@@ -36,20 +36,44 @@ def frame_of(plan: ContactPlan, sky: Sky | None, begin: Instant) -> SceneFrame:
 
     If `sky` is None, the frame has contacts but no positions.
     """
-    instants = np.array([begin, begin + FRAME_NS])
     rows = (plan.finish > begin) & (plan.begin < begin + AHEAD_NS)
-    edges = np.clip(np.stack([plan.begin[rows], plan.finish[rows]]) - begin, -DAY, 20 * DAY)
-    contacts = np.column_stack([plan.a[rows], plan.b[rows], *(edges // MILLISECOND)])
+    columns: list[ArrayLike] = [plan.a[rows], plan.b[rows], plan.begin[rows], plan.finish[rows]]
+    contacts = np.column_stack(columns).astype(np.int64)
+    states = None if sky is None else _knot_states(sky, np.array([begin, begin + FRAME_NS]))
+    satellites = plan.kinds.count("satellite")
+    return frame_of_states((begin, plan.end), plan.names, satellites, states, contacts)
+
+
+def frame_of_states(
+    span: tuple[Instant, Instant],
+    names: tuple[str, ...],
+    satellites: int,
+    states: NDArray[np.float64] | None,
+    contacts: NDArray[np.int64],
+) -> SceneFrame:
+    """Encode the sites and contacts of a frame.
+
+    Args:
+        span: The start of the frame, and the time up to which contacts are known.
+        satellites: The number of sites that are satellites, which come first in `names`.
+        states: The inertial positions (km) and velocities (km/s) at both ends of the frame, of
+            shape (2, 2, sites, 3), or None if there are no orbits.
+        contacts: A row for each contact, with two indices into `names`, its start and its end.
+    """
+    begin, horizon = span
+    instants = np.array([begin, begin + FRAME_NS])
+    edges = np.clip(contacts[:, 2:] - begin, -DAY, 20 * DAY)
+    contacts = np.column_stack([contacts[:, :2], edges // MILLISECOND])
     knots = np.empty(0)
-    if sky is not None:
-        position, velocity = (to_fixed(each, instants) for each in _knot_states(sky, instants))
+    if states is not None:
+        position, velocity = (to_fixed(each, instants) for each in states)
         velocity -= np.cross((0, 0, EARTH_ROTATION_RAD_S), position)
         knots = np.concatenate([position, velocity * (FRAME_NS / SECOND)], axis=2)
     return SceneFrame(
         begin_s=begin / SECOND,
-        horizon_s=plan.end / SECOND,
-        names=plan.names,
-        satellites=plan.kinds.count("satellite"),
+        horizon_s=horizon / SECOND,
+        names=names,
+        satellites=satellites,
         knots=(knots / EARTH_RADIUS_KM).astype("<f4").tobytes(),
         contacts=contacts.astype("<i4").tobytes(),
         sun=to_fixed(sun_direction(instants)[:, None], instants)[0, 0].tolist(),

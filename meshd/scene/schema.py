@@ -46,6 +46,15 @@ class InstantRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return begin, begin + FRAME_NS
 
 
+class FrameRequest(InstantRequest, frozen=True):
+    """Query for the five-minute frame that contains a point in time."""
+
+    site: str = ""
+    """A site whose contacts the frame of a lattice should list in full. The frame of a contact plan
+    always lists all contacts.
+    """
+
+
 class PairRequest(InstantRequest, frozen=True):
     """Query about two nodes or sites at a point in time."""
 
@@ -55,7 +64,44 @@ class PairRequest(InstantRequest, frozen=True):
     """Key of the second end: its site, or its node name if it has no site."""
 
 
-class SceneFrame(msgspec.Struct):
+class SceneShell(msgspec.Struct):
+    """The formula for the Earth-fixed positions of all satellites of one shell of a lattice.
+
+    Angles are in radians, and times in seconds after the start of the frame. With planes and slots
+    counted from 0, a satellite's ascending node is at the longitude `node + plane * node_step +
+    time * node_rate`, and its argument of latitude is `phase + plane * phase_step + slot * 2 pi /
+    slots + time * phase_rate`.
+    """
+
+    prefix: str
+    """The start of each satellite's name. `PLANE-SLOT` follows it, with both counted from 1."""
+    planes: int
+    """Number of orbital planes (rings)."""
+    slots: int
+    """Number of satellites in each plane."""
+    relay: bool
+    """Whether the satellites only forward packets, and run no jobs."""
+    access: bool
+    """Whether ground stations link to the satellites."""
+    radius: float
+    """Radius of the orbits, in Earth radii."""
+    inclination: float
+    """Inclination of the orbits."""
+    node: float
+    """Longitude of the first plane's ascending node at the start of the frame."""
+    node_step: float
+    """Difference in longitude between the ascending nodes of consecutive planes."""
+    node_rate: float
+    """Change of the nodes' longitudes in one second, which includes the rotation of the Earth."""
+    phase: float
+    """Argument of latitude of the first satellite at the start of the frame."""
+    phase_step: float
+    """Angle by which each plane's satellites are ahead of those of the previous plane."""
+    phase_rate: float
+    """Change of the argument of latitude in one second."""
+
+
+class SceneFrame(msgspec.Struct, omit_defaults=True):
     """Predicted positions and contacts for five minutes. Binary arrays are little-endian and
     base64-encoded.
     """
@@ -83,6 +129,11 @@ class SceneFrame(msgspec.Struct):
     """
     sun: list[float]
     """Earth-fixed unit vector towards the Sun at the start of the frame."""
+    shells: list[SceneShell] = []
+    """The shells of a lattice; omitted for a contact plan. The other fields of a lattice's frame
+    cover only the ground stations, the sites of known daemons, and the requested site with its
+    peers.
+    """
 
 
 class SceneNode(msgspec.Struct, omit_defaults=True):
@@ -141,6 +192,21 @@ class SceneLink(msgspec.Struct, omit_defaults=True):
     """Round-trip time of the link, if known."""
     bytes_s: float = 0
     """Recent traffic on the link, in bytes per second."""
+
+
+class SceneZone(msgspec.Struct):
+    """The known load of one zone of a lattice, which is a run of satellites in one ring."""
+
+    first: str
+    """Name of the zone's first satellite."""
+    satellites: int
+    """Number of satellites in the zone."""
+    reported: int
+    """Number of those satellites whose load is known. The other figures cover only these."""
+    slots: int
+    """Number of shards that they can run concurrently."""
+    used: int
+    """Number of shards running on them."""
 
 
 class SceneState(msgspec.Struct):
@@ -239,9 +305,15 @@ class SceneUpdate(msgspec.Struct, kw_only=True):
     """Manually injected faults, each as the key of a node or the two keys of a link; null if fault
     injection is unavailable.
     """
+    is_lattice: bool = False
+    """Whether the daemon is in a lattice, whose frames describe shells and not every satellite."""
+    zones: list[SceneZone] = []
+    """The zones of a lattice whose load is known at least in part. The others are left out."""
+    zones_total: int = 0
+    """Number of zones in the lattice whose satellites may run jobs; 0 without a lattice."""
 
 
-class RouteSpan(msgspec.Struct):
+class RouteSpan(msgspec.Struct, omit_defaults=True):
     """A short period during which the best path between two sites stays the same."""
 
     begin_s: float
@@ -256,6 +328,10 @@ class RouteSpan(msgspec.Struct):
     """Round-trip time at the end of the period; null if there is no route."""
     why: str
     """Human-readable reason why this path became the best one, or why there is no route."""
+    instead_of: list[str] = []
+    """A lattice's best path if nothing had failed; omitted if that is `path`."""
+    longer_ms: float | None = None
+    """Extra round-trip time of `path` over `instead_of`; omitted unless both exist."""
 
 
 class SceneRoute(msgspec.Struct):
@@ -263,9 +339,10 @@ class SceneRoute(msgspec.Struct):
 
     spans: list[RouteSpan]
     """Consecutive periods that cover the frame, each with its path."""
-    basis: Literal["plan", "members", "standing"]
+    basis: Literal["plan", "members", "standing", "lattice"]
     """`plan` routes over all sites, `members` only over live nodes, and `standing` over the current
-    standing links, which no plan predicts.
+    standing links, which no plan predicts. `lattice` routes over all satellites of a lattice that
+    are not known to have failed.
     """
     measured: list[tuple[float, float, bool]] = []
     """Packets measured in a simulation run, each as its send time, its latency in milliseconds, and

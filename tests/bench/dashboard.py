@@ -35,9 +35,9 @@ def share(process: psutil.Process) -> str:
 
 
 def show(console: Console) -> None:
-    """Print the dashboard's costs for three constellation sizes."""
+    """Print the dashboard's costs for four constellation sizes."""
     table = Table("satellites", "daemon, idle", "opening the page", "daemon, watched", "one frame")
-    for satellites in (72, 1_584, 10_000):
+    for satellites in (72, 1_584, 10_000, 1_000_258):
         with (
             tempfile.TemporaryDirectory() as home,
             chromium() as browser,

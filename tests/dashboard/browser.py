@@ -35,7 +35,8 @@ def chromium() -> Iterator[Browser]:
         pytest.skip("install Chromium or Chrome, or name it in CHROMIUM")
     expect.set_options(timeout=WITHIN_MS)
     with sync_playwright() as playwright:
-        yield playwright.chromium.launch(executable_path=path, args=["--enable-unsafe-swiftshader"])
+        flags = ["--enable-unsafe-swiftshader", "--disable-background-networking"]
+        yield playwright.chromium.launch(executable_path=path, args=flags)
 
 
 @contextmanager
@@ -121,7 +122,12 @@ def daemon(home: Path, *flags: str) -> Iterator[str]:
 
 
 def under_sky(satellites: int) -> tuple[str, ...]:
-    sky = {72: "S:780:86.4:72/6/1", 1_584: "starlink-1", 10_000: "D:550:53:10000/100/1"}[satellites]
+    sky = {
+        72: "S:780:86.4:72/6/1",
+        1_584: "starlink-1",
+        10_000: "D:550:53:10000/100/1",
+        1_000_258: "spacex-odc",
+    }[satellites]
     stations = "London,Singapore,Nairobi,Tokyo,Mumbai,New York"
     return (
         "--constellation",

@@ -1,4 +1,7 @@
-"""`make pictures`: the pictures of README and manual, taken of real daemons and a real run."""
+"""`make pictures`: the pictures of README and manual, taken of real daemons and a real run.
+
+`python -m tests.dashboard.pictures million` takes only the picture of a million satellites.
+"""
 
 from __future__ import annotations
 
@@ -12,6 +15,8 @@ from pathlib import Path
 from PIL import Image
 from playwright.sync_api import Browser, Page
 
+from meshd.client import Job, Mesh
+from tests.cli.conftest import meshd
 from tests.dashboard.browser import chromium, click, daemon, serving, under_sky, visit, wait
 
 FOLDER = Path(__file__).parents[2] / "docs" / "pictures"
@@ -70,6 +75,26 @@ def take(browser: Browser, scratch: Path) -> None:
         shot(page).save(FOLDER / "run.webp")
 
 
+def take_million(browser: Browser, scratch: Path) -> None:
+    """Photograph the demo after its repair, while a second job keeps some zones busy."""
+    homes = scratch / "million"
+    demo = ("demo", "--constellation", "spacex-odc", "--open", "--allow-command")
+    size = {"width": 1_440, "height": 960}
+    with serving("meshd.cli", *demo, "--homes", str(homes)):
+        # A read-only page sends no pings, whose times would show how busy this computer is.
+        address = meshd("dashboard", "--no-open", "--read-only", home=homes / "London").out.strip()
+        with visit(browser, address, viewport=size, device_scale_factor=1.5) as page:
+            wait(page, "meshd.route.span?.instead_of")
+            job = Job(name="busy", kind="command", command=["sleep", "50"], shards=3)
+            Mesh(homes / "London").submit(job, id="busy")
+            is_busy = "meshd.mesh.scene.zones.some((zone) => zone.used)"
+            wait(page, f"meshd.route.span?.instead_of && {is_busy}")
+            wait(page, "!meshd.stage.isDraft")
+            shot(page).save(FOLDER / "million.webp", quality=85)
+
+
 if __name__ == "__main__":
     with chromium() as opened, tempfile.TemporaryDirectory() as folder:
-        take(opened, Path(folder))
+        take_million(opened, Path(folder))
+        if sys.argv[1:] != ["million"]:
+            take(opened, Path(folder))

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from meshd.api.schema import FaultRequest
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.events import EventLog
+from meshd.daemon.handlers.lattice_scene import LatticeScene
 from meshd.daemon.handlers.nodes import drained_nodes
 from meshd.daemon.handlers.power import own_supply
 from meshd.daemon.handlers.routes import RoutesApi
@@ -20,7 +21,7 @@ from meshd.jobs.shard_runner import RunState
 from meshd.power.spacecraft import ZERO_CELSIUS_K
 from meshd.scene.prediction import frame_of, pair_reasons, route_spans
 from meshd.scene.schema import (
-    InstantRequest,
+    FrameRequest,
     PairReasons,
     PairRequest,
     RouteSpan,
@@ -54,6 +55,7 @@ class SceneApi:
         self._events = events
         self._node = context.node
         self._router = context.node.router
+        self._lattice = None if context.lattice is None else LatticeScene(context, context.lattice)
         self.work = WorkLog(context)
         self._counted: tuple[Instant, dict[tuple[NodeId, NodeId, LinkId], int]] = (0, {})
         self._rates: dict[tuple[NodeId, NodeId], float] = {}
@@ -73,7 +75,7 @@ class SceneApi:
         bars = bars[:BARS_AT_ONCE]
         events, count = self._events.marks_since(request.events)
         faults = sorted(sorted(keys.get(n, n) for n in ends) for ends in context.laboratory.faults)
-        return SceneUpdate(
+        update = SceneUpdate(
             title=config.constellation or ", ".join(Path(file).name for file in config.catalog),
             me=keys.get(context.me, context.me),
             start_s=context.started_at / SECOND,
@@ -90,6 +92,7 @@ class SceneApi:
             has_more=has_more,
             faults=faults if context.light_delay == "held" else None,
         )
+        return update if self._lattice is None else self._lattice.complete(update)
 
     def _keys(self) -> dict[NodeId, str]:
         """Return the key that identifies each node on the dashboard: its site, or else its name.
@@ -196,8 +199,10 @@ class SceneApi:
 
     # --- predictions ----------------------------------------------------------------------------
 
-    async def frame(self, request: InstantRequest) -> SceneFrame:
+    async def frame(self, request: FrameRequest) -> SceneFrame:
         """Return the orbits and contacts for the five-minute frame that contains an instant."""
+        if self._lattice is not None:
+            return await self._lattice.frame(request)
         begin, end = request.frame
         return await self._routes.with_plan(
             (begin, end), (), lambda view: frame_of(view.plan, view.sky, begin)
@@ -209,6 +214,8 @@ class SceneApi:
         window = request.frame
         if route := self._over_standing_links(request):
             return route
+        if self._lattice is not None:
+            return await self._lattice.route(request)
         return await self._routes.with_plan(
             window,
             ends,
@@ -251,6 +258,8 @@ class SceneApi:
 
     async def pair(self, request: PairRequest) -> PairReasons:
         """Explain why two sites are or are not linked at an instant."""
+        if self._lattice is not None:
+            return await self._lattice.pair(request)
         ends = request.a, request.b
         return await self._routes.with_plan(
             request.frame,

@@ -42,13 +42,14 @@ function draw(at) {
   [isDue, drawnAt] = [false, at];
   advance(wasPlaying ? seconds : 0);
   keepOnAxis();
-  const { value: frame, error } = frameAt(view.t);
+  const selected = ["node", "pair"].includes(view.kind) ? view.ids : [];
+  const { value: frame, error } = frameAt(view.t, selected[0]);
   const rate = view.live ? mesh.scene.speed : view.rate;
   wasPlaying = view.playing && Boolean(frame);
-  if (wasPlaying) frameAt(view.t + Math.min(FRAME_S, 20 * rate));
-  if (frame) shown.snapshot = snapshotAt(frame, view.t);
-  const { snapshot } = shown;
+  if (wasPlaying) frameAt(view.t + Math.min(FRAME_S, 20 * rate), selected[0]);
   const route = (shown.route = view.route && routeOf(view.route, view.t, view.axis));
+  if (frame) shown.snapshot = snapshotAt(withSitesInView(frame, selected, route), view.t);
+  const { snapshot } = shown;
   if (hasNews || !view.playing || at - writtenAt >= TEXT_EVERY_MS) {
     [hasNews, writtenAt] = [false, at];
     document.documentElement.className = view.theme;
@@ -63,6 +64,14 @@ function draw(at) {
     view.facing && frame ? 0 : view.playing ? (1000 * Math.min(1, stage.stillS)) / rate : Infinity;
   if (restMs < 30) schedule();
   else if (restMs < Infinity) timer = setTimeout(schedule, restMs);
+}
+
+// Adds the satellites that are selected, on the route or known as nodes to the frame of a lattice.
+function withSitesInView(frame, selected, route) {
+  if (!frame.shells) return frame;
+  const { path = [], instead_of = [] } = route?.span ?? {};
+  const nodes = mesh.nodes.at(view.t).keys();
+  return frame.including([...selected, ...(route?.ends ?? []), ...path, ...instead_of, ...nodes]);
 }
 
 // To the nearest event, or change of what is selected, before or after the cursor.

@@ -76,7 +76,13 @@ function absorb(scene) {
   const unplanned = links
     .filter((link) => link.failed || link.standing)
     .map((link) => [link.a, link.b, link.failed]);
-  const text = JSON.stringify([scene.sky, nodes.map(isAway), unplanned.sort()]);
+  // The routes of a lattice do not depend on which of its nodes are known.
+  const text = JSON.stringify([
+    scene.is_lattice
+      ? nodes.filter((node) => node.state).map((node) => node.key)
+      : [scene.sky, nodes.map(isAway)],
+    unplanned.sort(),
+  ]);
   if (text !== topologyText) mesh.topology++;
   topologyText = text;
   mesh.changeTimes = mesh.changeTimes.slice(-PAST_MAX);
@@ -101,13 +107,15 @@ export async function follow() {
 const frames = new AnswerCache(12);
 const NO_FRAME = { value: new Frame({}) };
 
-export function frameAt(t) {
+// The frame of a lattice lists all contacts of one site only, which `site` names.
+export function frameAt(t, site) {
   const at_s = frameStart(Math.max(mesh.scene.start_s, Math.min(t, mesh.scene.end_s - 0.001)));
   if (!mesh.scene.sky) return NO_FRAME;
+  const query = mesh.scene.is_lattice && site ? { at_s, site } : { at_s };
   return frames.get(
     at_s,
-    mesh.scene.sky,
-    async () => new Frame(await ask("/v1/scene/frame", { at_s })),
+    `${mesh.scene.sky} ${query.site}`,
+    async () => new Frame(await ask("/v1/scene/frame", query)),
   );
 }
 

@@ -8,6 +8,8 @@ import { idAndTime, JobPanel, ShardPanel, shortLabel, showJob } from "./panels/j
 import { NodePanel, PairPanel, RoutePanel } from "./panels/network.jsx";
 import { Overview } from "./panels/overview.jsx";
 import { Search } from "./panels/search.jsx";
+import { isPolar } from "./draw/shell_layer.js";
+import { satellitesIn } from "./shells.js";
 import {
   address,
   change,
@@ -63,14 +65,29 @@ const Choice = ({ label, options, value, onChoose }) => (
   </div>
 );
 
-function factsOf({ frame, nodes, loads, failed }) {
+function latticeFactsOf({ frame, nodes }) {
+  const failed = [...nodes.values()].filter((node) => node.state).length;
+  return [
+    count(satellitesIn(frame.shells), "satellite"),
+    `${count(nodes.size, "daemon")} known`,
+    failed && `${whole(failed)} not answering`,
+  ];
+}
+
+function planFactsOf({ frame, nodes, loads, failed }) {
   const links = `${count(loads.length, "link")}${nodes.size < frame.names.length ? " predicted" : ""}`;
   return [
-    mesh.scene.title,
     frame.hasOrbits && count(frame.satellites, "satellite"),
     count(nodes.size, isLive() ? "daemon" : "node"),
     links,
     failed.length && `${whole(failed.length)} failed`,
+  ];
+}
+
+function factsOf(snapshot) {
+  return [
+    mesh.scene.title,
+    ...(snapshot.frame.shells ? latticeFactsOf : planFactsOf)(snapshot),
     isLive() && !session.mayAct && "read only",
   ]
     .filter(Boolean)
@@ -168,8 +185,29 @@ function TimeControls({ jump }) {
   );
 }
 
-export function Page({ snapshot, route, notice, jump }) {
-  const Panel = PANELS[view.kind] ?? Overview;
+// Returns the lines of the legend, each as the class of its mark and its text.
+function legendOf(shells) {
+  if (shells && view.layout === "graph")
+    return [["ramp", "Known daemons and the route only: all satellites would not fit"]];
+  if (shells) {
+    const family = (mark, text, belongs) => {
+      const total = satellitesIn(shells.filter(belongs));
+      return total ? [[mark, `${whole(total)} ${text}`]] : [];
+    };
+    return [
+      ...family("inclined", "inclined", (shell) => !shell.relay && !isPolar(shell)),
+      ...family("polar", "polar", (shell) => !shell.relay && isPolar(shell)),
+      ...family("relay", "relays", (shell) => shell.relay),
+      ["cut", "failed path"],
+      ["zone", "zone load, idle to full"],
+      [
+        "",
+        view.live
+          ? `${whole(mesh.scene.zones.length)} of ${whole(mesh.scene.zones_total)} zones known`
+          : "known only live",
+      ],
+    ];
+  }
   const sky = mesh.scene.has_orbits
     ? [
         ["soon", "opens in a minute"],
@@ -177,12 +215,18 @@ export function Page({ snapshot, route, notice, jump }) {
         ["place", "ground station"],
       ]
     : [];
+  return [["ramp", "traffic, where known"], ["cut", "failed"], ["work", "holds shards"], ...sky];
+}
+
+export function Page({ snapshot, route, notice, jump }) {
+  const Panel = PANELS[view.kind] ?? Overview;
+  const { has_orbits, is_lattice } = mesh.scene;
   return (
     <>
       <header>
         <h1>meshd</h1>
         <p id="facts">{snapshot && factsOf(snapshot)}</p>
-        {mesh.scene.has_orbits && (
+        {has_orbits && (
           <Choice
             label="view"
             options={[
@@ -193,7 +237,7 @@ export function Page({ snapshot, route, notice, jump }) {
             onChoose={setLayout}
           />
         )}
-        <Search names={snapshot?.names ?? []} />
+        <Search names={snapshot?.names ?? []} shells={snapshot?.frame.shells ?? []} />
         <CopyLink />
         <Icon
           label="Light or dark"
@@ -217,13 +261,8 @@ export function Page({ snapshot, route, notice, jump }) {
           role="img"
           aria-label="The mesh. The panel beside it has the same in words."
         />
-        <p id="key" hidden={view.layout === "graph" && sky.length > 0}>
-          {[
-            ["ramp", "traffic, where known"],
-            ["cut", "failed"],
-            ["work", "holds shards"],
-            ...sky,
-          ].map(([mark, text]) => (
+        <p id="key" hidden={view.layout === "graph" && has_orbits && !is_lattice}>
+          {legendOf(snapshot?.frame.shells).map(([mark, text]) => (
             <span>
               <i class={mark} />
               {text}

@@ -51,6 +51,10 @@ export const goLive = () =>
   isLive() && change({ live: true, playing: true, rate: 1, t: now(), axis: wholeAxis(now()) });
 export const setLayout = (layout) => change({ layout: mesh.scene.has_orbits ? layout : "graph" });
 
+// The seconds that the live axis shows before the cursor, and in all. A lattice's routes change often.
+const liveAxis = ({ sky, is_lattice }) =>
+  is_lattice ? [120, 300] : sky ? [300, 1500] : [120, 150];
+
 export function play(rate = view.rate) {
   const t = view.t >= lastInstant() && !isLive() ? mesh.scene.start_s : view.t;
   change({ t, rate, playing: true, live: view.live && rate === 1 });
@@ -64,10 +68,11 @@ export function toggleTheme() {
 }
 
 export function wholeAxis(t = view.t) {
-  const { start_s, end_s, sky } = mesh.scene;
+  const { start_s, end_s } = mesh.scene;
   if (!isLive()) return [start_s, Math.max(end_s, start_s + 1)];
-  const from = Math.max(start_s, t - (sky ? 300 : 120));
-  return [from, from + (sky ? 1500 : 150)];
+  const [before, length] = liveAxis(mesh.scene);
+  const from = Math.max(start_s, t - before);
+  return [from, from + length];
 }
 
 export function zoomAxis(factor, around = view.t) {

@@ -30,7 +30,7 @@ export function globeLayout({ frame, placeless }, t, camera, width, height) {
     ).filter((point) => point[2] === isSeen);
     return points.length ? [[points[0], points.at(-1)]] : [];
   };
-  return { at, leg, m, radius };
+  return { at, leg, project, m, radius };
 }
 
 // Inclination, node and argument of latitude of a site at a knot, in radians.
@@ -132,9 +132,10 @@ export function planesLayout(snapshot, t, camera, width, height, path) {
 let settled = { links: new Set(), places: new Map() };
 
 // Without orbits: links are springs. Nodes stay where they are unless a new one or a new link comes.
-function settle({ names, frame, known }) {
+function settle({ names, frame, known }, path) {
   const pairs = [...known.values()].filter((link) => link.standing).map((link) => [link.a, link.b]);
   frame.eachContact((a, b) => pairs.push([names[a], names[b]]));
+  if (frame.shells) pairs.push(...path.slice(1).map((i, k) => [names[path[k]], names[i]]));
   if (
     names.every((name) => settled.places.has(name)) &&
     pairs.every((pair) => settled.links.has(String(pair)))
@@ -163,8 +164,8 @@ function settle({ names, frame, known }) {
   return settled.places;
 }
 
-export function springLayout(snapshot, t, camera, width, height) {
-  const [places, project] = [settle(snapshot), onScreen(camera, width, height, width / 12)];
+export function springLayout(snapshot, t, camera, width, height, path) {
+  const [places, project] = [settle(snapshot, path), onScreen(camera, width, height, width / 12)];
   const at = (i) => project(...places.get(snapshot.names[i]));
   return { at, leg: (a, b, isSeen = true) => (isSeen ? [[at(a), at(b)]] : []), captions: [] };
 }

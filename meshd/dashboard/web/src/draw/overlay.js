@@ -3,12 +3,14 @@ import { ms } from "../format.js";
 import { isEclipsed, mix } from "../maths.js";
 import { isAway, mesh } from "../mesh.js";
 import { rttAt } from "../routes.js";
+import { addressOf, positionAt } from "../shells.js";
 import { view } from "../view.js";
 import * as marks from "./marks.js";
 
 const NAMED_MAX = 150;
 const SOON_MAX = 60; // more would hide the mesh: then those of the selection alone
 const LEVELS = 6;
+const ZONE_POINTS = 12;
 
 export function drawGraph({ g, look, layout, snapshot }) {
   const { ends, loads, frame, names } = snapshot;
@@ -47,10 +49,40 @@ export function drawOverlay(picture) {
   names.block(legend.offsetLeft, legend.offsetTop, legend.offsetWidth, legend.offsetHeight);
   const keys = ["node", "pair"].includes(view.kind) ? view.ids : [];
   const chosen = keys.map((key) => snapshot.indexOf(key)).filter((i) => i !== undefined);
+  drawZones(picture);
   drawLinks(picture, chosen);
+  drawReplacedRoute(picture);
   const lit = drawRoute(picture, names);
   drawStates(picture, names);
   drawNames(picture, names, chosen, lit);
+}
+
+// A zone is an arc of a ring. It is drawn only if some of its satellites have reported their load,
+// and dotted unless all have. Loads are known only for the present.
+function drawZones({ g, look, layout, snapshot: { frame } }) {
+  if (!frame.shells || !layout.project || !view.live) return;
+  for (const zone of mesh.scene.zones) {
+    const [shell, plane, first] = addressOf(frame.shells, zone.first);
+    const points = Array.from({ length: ZONE_POINTS + 1 }, (_, k) => {
+      const slot = first + ((zone.satellites - 1) * k) / ZONE_POINTS;
+      return layout.project(positionAt([shell, plane, slot], view.t - frame.begin));
+    });
+    const arcs = [[]];
+    for (const point of points)
+      if (point[2]) arcs.at(-1).push(point);
+      else arcs.push([]);
+    const colour = `color-mix(in oklch, ${look.zone[1]} ${(100 * zone.used) / zone.slots}%, ${look.zone[0]})`;
+    marks.line(g, arcs, look.casing, 6);
+    marks.line(g, arcs, colour, 2.8, zone.reported < zone.satellites ? [0, 5.5] : []);
+  }
+}
+
+// The path that a lattice's route would take if nothing had failed.
+function drawReplacedRoute({ g, look, layout, snapshot, route }) {
+  const path = (route?.span?.instead_of ?? []).map((key) => snapshot.indexOf(key));
+  const legs = path.slice(1).flatMap((i, k) => layout.leg(path[k], i));
+  marks.line(g, legs, look.casing, 4.5);
+  marks.line(g, legs, look.fail, 1.6, [3, 5]);
 }
 
 function drawLinks({ g, look, layout, snapshot }, chosen) {
@@ -71,11 +103,12 @@ function drawLinks({ g, look, layout, snapshot }, chosen) {
   }
 }
 
-function drawRoute({ g, look, layout, path }, names) {
+function drawRoute({ g, look, layout, snapshot, path }, names) {
   const [lit, hidden] = [true, false].map((isSeen) =>
     path.slice(1).flatMap((i, k) => layout.leg(path[k], i, isSeen)),
   );
   marks.line(g, hidden, `${look.route}66`, 1.4, [2, 5]);
+  if (snapshot.frame.shells) marks.line(g, lit, look.casing, 8);
   marks.route(g, lit, look);
   for (const [x, y, isSeen] of path.map(layout.at))
     if (isSeen) marks.spot(g, x, y, 3, look.back, look.route, 1.8);
@@ -123,6 +156,13 @@ function drawNames({ g, look, layout, snapshot, route, hover }, names, chosen, l
     snapshot.names[i] + (!frame.hasOrbits && snapshot.names[i] === mesh.scene.me ? " (this)" : "");
   for (const [i, x, y] of seen([...strong]))
     names.put(label(i), x, y, { size: 15, weight: 600, away: 15 });
+  const replaced = (route?.span?.instead_of ?? []).map((key) => snapshot.indexOf(key));
+  for (const [i, x, y] of seen(replaced)) {
+    const node = snapshot.nodes.get(label(i));
+    const text = `${label(i)} ${isAway(node) ? "has failed" : "is silent"}`;
+    if (node?.state && !strong.has(i))
+      names.put(text, x, y, { colour: look.fail, size: 13.5, weight: 600, away: 16 });
+  }
   if (lit.length) {
     const [x, y] = mix(...lit[lit.length >> 1], 0.5);
     const measured = route.latest

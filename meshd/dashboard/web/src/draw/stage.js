@@ -2,14 +2,18 @@
 import { changes } from "../api.js";
 import { FRAME_S } from "../frame.js";
 import { clamp, distance, distanceToSegment, TAU, wrap } from "../maths.js";
+import { mesh } from "../mesh.js";
 import { change, select, view } from "../view.js";
 import { CanvasGlobe, PATHS_MAX } from "./globe_canvas.js";
 import { gpu, WebglGlobe } from "./globe_webgl.js";
 import { globeLayout, planesLayout, springLayout } from "./layouts.js";
 import { lookOf } from "./look.js";
 import { drawGraph, drawOverlay } from "./overlay.js";
+import { ShellLayer } from "./shell_layer.js";
 
 const ORBIT_RAD_S = 0.0011;
+// Pictures of a lattice that follow each other within this time are drafts.
+const DRAFT_MS = 250;
 const isCalm = matchMedia("(prefers-reduced-motion: reduce)").matches;
 
 // Sets the pixels of a canvas, and returns whether they changed.
@@ -38,6 +42,9 @@ export class Stage {
   #fingers = new Map();
   #dragged = 0;
   #drawn = [];
+  #shells = new ShellLayer();
+  #shellsDrawnAt = -Infinity;
+  #refining = 0;
 
   constructor(element) {
     this.element = element;
@@ -85,13 +92,14 @@ export class Stage {
       route?.span,
       route?.latest,
       this.hover,
+      frame.shells && mesh.scene.zones,
       width,
       height,
     ];
     if (!height || shown.every((each, k) => each === this.#drawn[k])) return;
     this.#drawn = shown;
-    const arrange =
-      view.layout === "globe" ? globeLayout : frame.hasOrbits ? planesLayout : springLayout;
+    const flat = frame.hasOrbits && !frame.shells ? planesLayout : springLayout;
+    const arrange = view.layout === "globe" ? globeLayout : flat;
     const layout = arrange(snapshot, view.t, view.camera, width, height, path);
     const radius = layout.radius ?? (height * view.camera.zoom) / 2;
     const isCoarse = this.globe.how !== "webgl" && frame.names.length > PATHS_MAX;
@@ -118,8 +126,24 @@ export class Stage {
     this.base.hidden = view.layout !== "globe";
     if (this.base.hidden) drawGraph(this.picture);
     else this.#drawGlobe(this.picture);
+    if (!this.base.hidden && frame.shells) this.#drawShells(this.picture);
     drawOverlay(this.picture);
     this.frames++;
+  }
+
+  // A draft is replaced by the fine picture once the globe has come to rest.
+  #drawShells({ g, look, layout, snapshot: { frame }, width, height }) {
+    const isDraft = (this.isDraft = performance.now() - this.#shellsDrawnAt < DRAFT_MS);
+    const { shells } = frame;
+    const [seconds, sun] = [view.t - frame.begin, frame.sunAt(view.t)];
+    this.#shells.draw(g, { shells, seconds, sun, layout, width, height, look, isDraft });
+    this.#shellsDrawnAt = performance.now();
+    clearTimeout(this.#refining);
+    if (!isDraft) return;
+    this.#refining = setTimeout(() => {
+      this.#drawn = [];
+      changes.notify();
+    }, DRAFT_MS + 50);
   }
 
   #drawGlobe({ look, layout, snapshot, width, height }) {

@@ -12,6 +12,7 @@ const BASIS = {
   plan: "Predicted over all satellites, with or without a daemon",
   members: "Predicted over the nodes that are alive",
   standing: "Predicted from the current standing links",
+  lattice: "Predicted over all satellites, around known failures",
 };
 
 const positionOf = ({ frame }, key) =>
@@ -44,6 +45,20 @@ const foretold = (why) =>
     .replace(/^(.+) - (.+?) ended\b/, "The link of $1 and $2 ends")
     .replace(/^(.+) - (.+) began$/, "The link of $1 and $2 opens")
     .replace(/^became shorter$/, "Another path becomes shorter");
+
+const longerBy = (extraMs) =>
+  `${Math.abs(extraMs).toFixed(2)} ms ${extraMs < 0 ? "shorter" : "longer"}`;
+
+// Says which failure a route of a lattice avoids, and what that costs.
+function Repair({ span, snapshot }) {
+  const failed = span.instead_of.find((key) => snapshot.nodes.get(key)?.state);
+  return (
+    <p class="next">
+      <b>Repaired</b> around {failed ? <Go kind="node" ids={[failed]} /> : "a failed link"}
+      <span class="sub block">{longerBy(span.longer_ms)} than the failed path</span>
+    </p>
+  );
+}
 
 export function RoutePanel({ route, snapshot }) {
   const { span, ends, latest, basis } = route;
@@ -84,6 +99,7 @@ export function RoutePanel({ route, snapshot }) {
         </p>
       )}
       <p class="sub">{route.note}</p>
+      {path.length > 0 && span.instead_of && <Repair span={span} snapshot={snapshot} />}
       {next && (
         <p class="next">
           <button class="go" onClick={() => goTo(next.begin_s + 0.002)}>
@@ -113,7 +129,7 @@ export function RoutePanel({ route, snapshot }) {
           <p>
             {reasons.value.longer_ms === null
               ? "There is no other path."
-              : `${reasons.value.longer_ms.toFixed(2)} ms longer`}
+              : longerBy(reasons.value.longer_ms)}
           </p>
           <p class="sub">
             {reasons.value.next_best.slice(1, -1).map((key, k) => (
@@ -197,7 +213,9 @@ export function PairPanel({ snapshot }) {
             title={each.begin > view.t ? `from ${clock(each.begin)}` : "open"}
             value={
               each.finish >= snapshot.frame.horizon
-                ? "beyond the plan"
+                ? snapshot.frame.shells
+                  ? `beyond ${clock(each.finish)}`
+                  : "beyond the plan"
                 : `until ${clock(each.finish)}`
             }
           />
@@ -252,7 +270,8 @@ function nearestUnlinked(snapshot, key, peers) {
   const { frame } = snapshot;
   const here = positionOf(snapshot, key);
   let nearest = [];
-  for (let site = 0; here && site < frame.satellites; site++) {
+  // The frame of a lattice lists too few satellites to say which are the nearest.
+  for (let site = 0; here && !frame.shells && site < frame.satellites; site++) {
     const [x, y, z] = frame.position(site, view.t);
     const [peer, km] = [
       frame.names[site],

@@ -71,6 +71,12 @@ export function Overview({ snapshot }) {
           <samp>meshd up --constellation iridium --stations London,Sydney --city London</samp>
         </p>
       )}
+      {mesh.scene.is_lattice && (
+        <p class="sub">
+          In a lattice, a daemon knows only the nodes near it and those that it talks to. The globe
+          computes all other satellites from their orbits, and does not know whether they are alive.
+        </p>
+      )}
       <List
         title="Routes"
         items={routes}
@@ -118,6 +124,18 @@ export function Overview({ snapshot }) {
         title="Failed links"
         items={snapshot.failed}
         row={(pair) => named(pair.map((i) => snapshot.names[i]))}
+      />
+      <List
+        title="Zones with a known load"
+        items={mesh.scene.zones}
+        row={(zone) => (
+          <Row
+            title={<Go kind="node" ids={[zone.first]} />}
+            value={`${zone.used} of ${zone.slots} used`}
+          >
+            Reported by {zone.reported} of the {zone.satellites} satellites from this one on
+          </Row>
+        )}
       />
       <List
         title={me ? "Nodes and their slots, as last reported" : "Nodes"}

@@ -2,14 +2,15 @@
 import { useState } from "preact/hooks";
 import { jobs, mesh } from "../mesh.js";
 import { idAndTime } from "./jobs.jsx";
+import { namesLike } from "../shells.js";
 import { select } from "../view.js";
 
 const SHOWN = 7;
 
-function matches(text, names) {
+function matches(text, names, shells) {
   if (!text) return mesh.scene.routes.map((ends) => [ends.join(" to "), "route", ends]);
   const like = (word) =>
-    names
+    [...new Set([...names, ...namesLike(shells, word.trim())])]
       .filter((name) => name.toLowerCase().includes(word.trim()))
       .sort((a, b) => a.length - b.length)
       .slice(0, SHOWN);
@@ -30,10 +31,10 @@ function matches(text, names) {
   ].slice(0, SHOWN);
 }
 
-export function Search({ names }) {
+export function Search({ names, shells }) {
   const [text, setText] = useState(null);
   const [at, setAt] = useState(0);
-  const found = text === null ? [] : matches(text.trim().toLowerCase(), names);
+  const found = text === null ? [] : matches(text.trim().toLowerCase(), names, shells);
   function onKeyDown({ key, target }) {
     if (key === "ArrowDown") setAt(Math.min(at + 1, found.length - 1));
     if (key === "ArrowUp") setAt(Math.max(at - 1, 0));

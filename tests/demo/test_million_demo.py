@@ -1,0 +1,45 @@
+"""Tests the demo of a million satellites end to end, with real daemons along one path."""
+
+from __future__ import annotations
+
+from itertools import pairwise
+
+import pytest
+import trio
+
+from meshd.adapters.clock import parse_instant
+from meshd.cli.demo_million import broken_promises, summary
+from meshd.config import Config
+from meshd.daemon.planner import plan_source_of
+from meshd.demo.constellation import Demo
+from meshd.demo.million import CITIES, MillionFacts, run_million_demo
+from meshd.lattice import Lattice
+from protocols.types import SECOND
+from tests.cli.conftest import meshd
+
+pytestmark = pytest.mark.long
+
+
+def test_the_demo_delivers_its_job_over_a_repaired_path() -> None:
+    results: list[MillionFacts] = []
+    demo = Demo(lambda line: None)
+    trio.run(run_million_demo, demo, "spacex-odc", results.append)
+    (facts,) = results
+    assert broken_promises(facts) == []
+    assert facts.satellites == 1_000_258 and facts.job.completed == 24
+    assert facts.route.hops == 11 and 125 < facts.route.predicted_rtt_ms < 132
+    source = plan_source_of(Config(constellation="spacex-odc", stations=CITIES))
+    assert source is not None
+    lattice = Lattice.from_sky(source.sky, source.policy)
+    start = parse_instant(facts.epoch)
+    for a, b in pairwise(map(lattice.index_of, facts.repaired.path)):
+        contacts = lattice.contacts_of(min(a, b), start, start + int(facts.seconds + 1) * SECOND)
+        assert max(a, b) in [contact.peer for contact in contacts]
+    assert f"killed       {facts.job.killed}" in summary(facts)
+    assert not demo.folder.exists()
+
+
+@pytest.mark.parametrize("words", [("kuiper",), ("",), ("spacex-odc", "--region", "London")])
+def test_the_demo_refuses_a_constellation_that_it_cannot_show(words: tuple[str, ...]) -> None:
+    run = meshd("demo", "--constellation", *words)
+    assert run.code == 2 and "spacex-odc" in run.err
