@@ -38,6 +38,7 @@ from meshd.daemon.handlers.scene import SceneApi
 from meshd.daemon.handlers.services import ServicesApi
 from meshd.daemon.handlers.tunnels import TunnelsApi
 from meshd.daemon.handlers.usage import UsageApi
+from meshd.daemon.handlers.zones import ZonesApi
 from meshd.daemon.restart import Restarter
 from meshd.daemon.shutdown import Shutdown
 from meshd.daemon.site_lookup import SiteLookup
@@ -66,6 +67,7 @@ class DaemonApi:
         self.records = RecordsApi(context)
         self.outages = OutagesApi(context)
         self.routes = RoutesApi(context)
+        self.zones = ZonesApi(context)
         self.table = ForwardingTableCache(context)
         self.elements = ElementUpdater(context)
         self.letters = LettersApi(context)
@@ -223,6 +225,7 @@ OPERATIONS = (
         "Forecast the capacity of your own outline",
         RegionsApi.forecast,
     ),
+    Operation("GET", "/v1/zones", "List the load of each zone of a lattice", ZonesApi.loads),
     Operation("GET", "/v1/table", "Get the current forwarding table", ForwardingTableCache.table),
     Operation(
         "GET",

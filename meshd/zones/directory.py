@@ -55,7 +55,7 @@ class ZoneDirectory:
 
         The result is None if no aggregator of the district has answered recently.
         """
-        if district not in self._known(now):
+        if district not in self.known(now):
             return None
         answer, at = self._answers[district]
         return summaries_of(self.layout, answer.tallies, at - answer.age_ns)
@@ -102,7 +102,7 @@ class ZoneDirectory:
         """
         satellites = self.layout.n_satellites
         taken = {self.layout.zone_of(site).start for site in avoid if site < satellites}
-        tallies = [tally for each in self._known(now) for tally in self._answers[each][0].tallies]
+        tallies = [tally for each in self.known(now) for tally in self._answers[each][0].tallies]
         spare = [tally for tally in tallies if tally.free > tally.queued]
         # Sorting by exponential variates gives a weighted sample without replacement.
         spare.sort(key=lambda tally: self._rng.expovariate(tally.free - tally.queued))
@@ -119,7 +119,8 @@ class ZoneDirectory:
     def _round_ns(self) -> int:
         return ROUND_NS * self._pace
 
-    def _known(self, now: Instant) -> list[int]:
+    def known(self, now: Instant) -> list[int]:
+        """Return the districts whose summaries are cached and have not expired."""
         ttl_ns = TALLY_TTL_NS * self._pace
         return sorted(each for each, (_, at) in self._answers.items() if now < at + ttl_ns)
 

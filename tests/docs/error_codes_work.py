@@ -108,6 +108,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Too few workers answered in a round of the training example.",
             "Add nodes, or lower `--quorum`.",
         ),
+        "no-receipts": (
+            "The job ran in child jobs, whose hosts check receipts but do not pass them on.",
+            "Use `meshd job show` for the node and the run time of each shard.",
+        ),
         "not-retryable": (
             "The job is running or has completed, or it has had too many attempts.",
             "Wait until it has failed, cancel it, or submit it with a new id.",

@@ -92,6 +92,8 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("characters in a job file", "meshd.jobfiles:DOCUMENT_BYTES_MAX", "", "bad-job-file"),
         Limit("stages in a job file", "protocols:STAGES_MAX", "", "bad-job-file"),
         Limit("shards in one job", "protocols:SHARDS_MAX", "", "bad-job"),
+        Limit("independent shards in a lattice job", "protocols:SPLIT_SHARDS_MAX", "", "bad-job"),
+        Limit("specification of such a job", "meshd.jobs:SPLIT_BYTES_MAX", "bytes", "bad-job"),
         Limit(
             "stages in a `JobSpec`, in addition to the first", "protocols:STAGES_MAX", "", "bad-job"
         ),

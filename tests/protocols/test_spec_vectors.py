@@ -53,7 +53,7 @@ CODECS = (
         protocols.PARCEL,
     ),
     *(protocols.JOB_STREAM, protocols.BLOB_STREAM, stream.STREAM, serve.SERVE),
-    join.JOIN_STREAM,
+    *(join.JOIN_STREAM, protocols.ZONE, protocols.CHILD),
 )
 """The codecs of all channels that the specification describes."""
 
@@ -101,6 +101,7 @@ def kinds() -> dict[str, Any]:
             protocols.LetterMessage,
         ),
         *(protocols.JobStreamMessage, protocols.BlobStreamMessage),
+        *(protocols.ZoneMessage, protocols.ChildMessage),
         *(stream.StreamMessage, serve.ServeMessage, join.JoinStreamMessage),
     )
     alone = (protocols.Undelivered, protocols.Parcel)
@@ -229,10 +230,14 @@ def test_record_of_the_vector_is_the_signed_presence() -> None:
 @pytest.mark.parametrize("name", structs())
 def test_table_has_the_fields_in_order_with_their_types(name: str) -> None:
     section = re.split(rf"\n### {name}[ \n]", SPEC)[1]
+    fields = type_info(structs()[name]).fields
+    if not fields:
+        assert "It has no fields." in section.partition("\n#")[0]
+        return
     table = re.search(r"\n\|---\|---\|---\|\n((?:\|.*\n)+)", section)
     assert table is not None
     rows = re.findall(r"^\| `(\w+)` \| (.+?) \|.*\|$", table[1], re.MULTILINE)
-    fields = type_info(structs()[name]).fields
+
     assert rows == [
         (field.name, WRITTEN_OUT.get(f"{name}.{field.name}") or describe(field.type))
         for field in fields
@@ -322,5 +327,5 @@ def test_every_code_is_explained() -> None:
     explained = set(re.findall(r"^\| `([a-z-]+)` \| .+ \| .+ \|$", SPEC, re.M))
     assert len(codes_in_use()) > 20
     # A libp2p client never gets these codes: it gives full ids and cannot cancel or retry jobs.
-    for_owners = {"ambiguous-job", "not-running", "not-leading", "not-retryable"}
+    for_owners = {"ambiguous-job", "not-running", "not-leading", "not-retryable", "no-receipts"}
     assert sorted(codes_in_use() - explained - for_owners) == []

@@ -1,0 +1,82 @@
+"""Child jobs and zone summaries in real daemons, which are all the aggregators of a small ring."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from msgspec.structs import replace
+
+from meshd.client import Mesh
+from meshd.client.connection import Client
+from meshd.config import Config
+from meshd.jobs import splitter
+from meshd.zones import roll_call
+from protocols.errors import MeshError
+from protocols.types import SECOND
+from tests.daemon.conftest import open_daemons, until
+from tests.daemon.test_lattice import call
+
+pytestmark = pytest.mark.long
+
+RING = Config(constellation="D:20000:55:3/1/0", isl="lattice", allow_command=True, slots=1)
+"""A ring of three satellites, which is so high that they see each other."""
+
+NAMES = ("s-1-1", "s-1-2", "s-1-3")
+
+
+def echoes(count: int) -> dict[str, object]:
+    shards = [{"command": ["sh", "-c", f"echo {n}; echo log {n} >&2"]} for n in range(count)]
+    return {"name": "echoes", "kind": "command", "shards": shards}
+
+
+async def test_a_split_job_is_submitted_shown_collected_and_cancelled(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(splitter, "CHILD_SHARDS_MAX", 3)
+    monkeypatch.setattr(roll_call, "ROUND_NS", SECOND)
+    async with open_daemons(RING, tmp_path) as fleet:
+        bootstrap: tuple[str, ...] = ()
+        for name in NAMES:
+            await fleet.start(name, replace(RING, satellite=name, bootstrap=bootstrap))
+            bootstrap = fleet.daemons[name].addresses[:1]
+        daemons = [fleet.daemons[name] for name in NAMES]
+        tables = [daemon.node.roll_calls for daemon in daemons]
+        now = daemons[0].context.clock.now
+        await until(lambda: all(each.aggregator for each in tables))
+        await until(
+            lambda: all(
+                sum(tally.satellites for tally in each.aggregator.tallies(now()).tallies) == 3
+                for each in tables
+            )
+        )
+        client = Client(fleet.home(NAMES[0]))
+        mesh = Mesh(fleet.home(NAMES[0]))
+        (zone,) = (await call(client.get, "/v1/zones"))["zones"]
+        assert (zone["first"], zone["alive"], zone["free"]) == (NAMES[0], 3, 3)
+
+        job = (await call(client.post, "/v1/jobs", spec=echoes(7)))["job"]
+        await call(mesh.wait, job)
+        assert await call(mesh.result, job) == [b"%d\n" % n for n in range(7)]
+        shown = await call(client.get, f"/v1/jobs/{job}")
+        assert {shard["holder_name"] for shard in shown["shard_list"]} <= set(NAMES)
+        log = daemons[0].node.scheduler.coordinator.log(job).lines
+        assert sorted((line.shard, line.text) for line in log) == [
+            (n, f"log {n}\n") for n in range(7)
+        ]
+        with pytest.raises(MeshError, match="ran in child jobs"):
+            await call(client.get, f"/v1/jobs/{job}/receipt")
+
+        failing = echoes(5) | {"keep_going": True, "retries": 0}
+        failing["shards"][3] = {"command": ["false"]}
+        job = (await call(client.post, "/v1/jobs", spec=failing))["job"]
+        await until(lambda: daemons[0].node.scheduler.find(job).row.status == "failed")
+        shown = await call(client.get, f"/v1/jobs/{job}")
+        assert [shard["failed"] for shard in shown["shard_list"]] == [n == 3 for n in range(5)]
+        assert shown["counts"]["delivered"] == 4
+
+        with pytest.raises(MeshError, match="more than 10,000 only without"):
+            await call(client.post, "/v1/jobs", spec=echoes(10_001) | {"live_output": True})
+        job = (await call(client.post, "/v1/jobs", spec=echoes(10_001)))["job"]
+        assert (await call(client.post, f"/v1/jobs/{job}/cancel"))["status"] == "cancelled"
+        await until(lambda: not any(daemon.node.scheduler.host.children for daemon in daemons))
