@@ -41,19 +41,19 @@ from protocols.types import MILLISECOND, SECOND, Cid, Instant, JobId, NodeId
 HOSTED_MAX = 64
 """Maximum number of child jobs that one node hosts. Further ones are refused as "book-full"."""
 
-LEASE_NS = 20 * SECOND
+CHILD_LEASE_NS = 20 * SECOND
 """Time without a poll after which a child is deleted. Its parent gives it up a little earlier."""
 
-FETCHES_MAX = 64
+CHILD_FETCHES_MAX = 64
 """Maximum number of a child's blobs that its host has requested from the parent at a time."""
 
 PUSH_LEAD_NS = 50 * MILLISECOND
 """Delay of a report behind the outputs that are pushed for it, so that the sink requests none."""
 
-FAILURES_MAX = 32
+REPORTED_FAILURES_MAX = 32
 """Maximum number of failed shards in one report, whose messages must fit in a packet."""
 
-LOG_CHARS_MAX = 8_192
+REPORTED_CHARS_MAX = 8_192
 """Number of characters of log output from which a report takes no further chunk."""
 
 
@@ -154,7 +154,9 @@ class ChildHost:
         answer = self._messenger.send(parent, ChildReport(start.child, code), now)
         if code:
             return [answer]
-        child = HostedChild(parent, spec, now + LEASE_NS * self._pace, dict.fromkeys(spec.cids))
+        child = HostedChild(
+            parent, spec, now + CHILD_LEASE_NS * self._pace, dict.fromkeys(spec.cids)
+        )
         self.children[start.child] = child
         return [answer, *self._fetch(start.child, child, now)]
 
@@ -162,7 +164,7 @@ class ChildHost:
         """Request the next group of a child's blobs, or submit the child once it has them all."""
         if child.fetching or child.is_submitted or child.code:
             return []
-        child.fetching = dict.fromkeys(islice(child.missing, FETCHES_MAX))
+        child.fetching = dict.fromkeys(islice(child.missing, CHILD_FETCHES_MAX))
         for cid in child.fetching:
             del child.missing[cid]
         if child.fetching:
@@ -194,13 +196,13 @@ class ChildHost:
     # --- reporting --------------------------------------------------------------------------------
 
     def _on_poll(self, child: HostedChild, poll: PollChild, now: Instant) -> list[Effect]:
-        child.until = now + LEASE_NS * self._pace
+        child.until = now + CHILD_LEASE_NS * self._pace
         job = self._coordinator.store.jobs.get(poll.child)
         if job is None:
             code = child.code or ("book-full" if child.is_submitted else "")
             return [self._messenger.send(child.parent, ChildReport(poll.child, code), now)]
         self._collect(child, job)
-        last = min(poll.first + poll.room, max(poll.first, child.results) + FAILURES_MAX)
+        last = min(poll.first + poll.room, max(poll.first, child.results) + REPORTED_FAILURES_MAX)
         outcomes = tuple(child.outcomes[poll.first : last])
         log = _log_since(job, poll.log_first)
         is_all = poll.first + len(outcomes) >= len(child.outcomes)
@@ -242,7 +244,7 @@ def _log_since(job: ActiveJob, first: int) -> tuple[LogChunk, ...]:
     chunks = []
     chars = 0
     for line in job.log.since(first)[:LOG_CHUNKS_MAX]:
-        if chars < LOG_CHARS_MAX:
+        if chars < REPORTED_CHARS_MAX:
             chunks.append(LogChunk(line.number, line.shard, line.node, line.text))
             chars += len(line.text)
     return tuple(chunks)

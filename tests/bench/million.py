@@ -119,7 +119,21 @@ def baseline_rows() -> Iterator[GoalRow]:
         yield GoalRow(what, "", f"{times}, {run.peak_mb:.0f} MB")
 
 
-PARTS: tuple[Callable[[], Iterator[GoalRow]], ...] = (command_rows, path_rows, baseline_rows)
+def gossip_rows() -> Iterator[GoalRow]:
+    """Count what one idle satellite sends, among 100,000 satellites and among a million."""
+    for preset in ("odc-100k", "spacex-odc"):
+        found = measure_process("-m", "tests.bench.gossip_rate", preset).output
+        what = f"gossip of an idle node: {found['satellites']:,} satellites"
+        changing = f"{found['changing'] / 1e3:.2f} while the whole bitmap changes"
+        yield GoalRow(what, "3 kB/s at both sizes", f"{found['steady'] / 1e3:.2f} kB/s; {changing}")
+
+
+PARTS: tuple[Callable[[], Iterator[GoalRow]], ...] = (
+    command_rows,
+    path_rows,
+    baseline_rows,
+    gossip_rows,
+)
 """The functions that measure the rows of the table, in order."""
 
 

@@ -91,7 +91,7 @@ def assert_whole(world: World, job: JobId, shards: int = 60) -> None:
     assert view is not None and view.row.status.value == "completed"
     results = world.node(world.name_of(view.sink)).scheduler.sink.results_of(job)
     assert [results[shard].output for shard in range(shards)] == [row.output for row in view.rows]
-    world.run_for(child_host.LEASE_NS + SECOND)
+    world.run_for(child_host.CHILD_LEASE_NS + SECOND)
     assert not hosts_of(world)
 
 
