@@ -7,6 +7,7 @@ import { isLive, mesh, now } from "./mesh.js";
 import { idAndTime, JobPanel, ShardPanel, shortLabel, showJob } from "./panels/jobs.jsx";
 import { NodePanel, PairPanel, RoutePanel } from "./panels/network.jsx";
 import { Overview } from "./panels/overview.jsx";
+import { RegionPanel } from "./panels/regions.jsx";
 import { Search } from "./panels/search.jsx";
 import { isPolar } from "./draw/shell_layer.js";
 import { satellitesIn } from "./shells.js";
@@ -29,6 +30,7 @@ const PANELS = {
   node: NodePanel,
   job: JobPanel,
   shard: ShardPanel,
+  region: RegionPanel,
 };
 const KEYS = [
   ["space", "play, pause"],

@@ -4,7 +4,7 @@ import { iso } from "./format.js";
 import { clamp } from "./maths.js";
 import { isLive, mesh, now } from "./mesh.js";
 
-const IDS_OF = { node: 1, pair: 2, job: 1, shard: 2, route: 2 };
+const IDS_OF = { node: 1, pair: 2, job: 1, shard: 2, route: 2, region: 1 };
 const owner = window.frameElement ? parent : window; // in a report, the report's address
 
 export const view = {

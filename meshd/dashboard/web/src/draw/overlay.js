@@ -6,6 +6,7 @@ import { rttAt } from "../routes.js";
 import { addressOf, positionAt } from "../shells.js";
 import { view } from "../view.js";
 import * as marks from "./marks.js";
+import { drawRegion } from "./region.js";
 
 const NAMED_MAX = 150;
 const SOON_MAX = 60; // more would hide the mesh: then those of the selection alone
@@ -49,6 +50,7 @@ export function drawOverlay(picture) {
   names.block(legend.offsetLeft, legend.offsetTop, legend.offsetWidth, legend.offsetHeight);
   const keys = ["node", "pair"].includes(view.kind) ? view.ids : [];
   const chosen = keys.map((key) => snapshot.indexOf(key)).filter((i) => i !== undefined);
+  drawRegion(picture);
   drawZones(picture);
   drawLinks(picture, chosen);
   drawReplacedRoute(picture);

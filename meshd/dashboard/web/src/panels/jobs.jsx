@@ -5,6 +5,7 @@ import { isLive, jobName, jobs, mesh, now } from "../mesh.js";
 import { change, goTo, select, view } from "../view.js";
 import { startOf } from "../work.js";
 import { Action, Go, List, Row, useTask } from "./parts.jsx";
+import { ExpectedStart } from "./regions.jsx";
 
 const explanations = new AnswerCache(20);
 const jobPath = (job, more) => `/v1/jobs/${encodeURIComponent(job)}/${more}`;
@@ -91,6 +92,9 @@ export function JobPanel() {
         <p class="next">
           <b>{progressOf(job)}</b> shards delivered<span class="sub block">{job.message}</span>
         </p>
+      )}
+      {job?.status === "running" && job.counts.waiting > 0 && isLive() && (
+        <ExpectedStart job={id} />
       )}
       {job && isLive() && <Action task={() => logs(id)}>Logs</Action>}
       {job?.status === "completed" && isLive() && <Action task={() => download(id)}>Result</Action>}
