@@ -109,6 +109,14 @@ class SetPartitions(Command[None], frozen=True):
     """Pairs of daemons between which no traffic passes."""
 
 
+class AnnounceOutage(Command[None], frozen=True):
+    """Tells the daemon `name`, unless it is down, to announce an outage of its own."""
+
+    name: str
+    warning: str
+    lasting: str
+
+
 class SetPaused(Command[None], frozen=True):
     """Pauses a daemon's event handling, or resumes it with the events that have queued up."""
 
@@ -164,6 +172,7 @@ AnyCommand: TypeAlias = (
     | SubmitJob
     | KillDaemon
     | SetPartitions
+    | AnnounceOutage
     | SetPaused
     | SetClockSkew
     | SetImpairment

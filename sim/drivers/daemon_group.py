@@ -8,6 +8,7 @@ from typing import Any, TypeAlias, cast
 
 import msgspec
 
+from meshd.api.outage_schema import OutageRequest
 from meshd.config import Config
 from meshd.core import (
     BlobStored,
@@ -29,6 +30,7 @@ from protocols.record import Record
 from protocols.types import Instant, PacketId
 from sim.drivers.commands import (
     A,
+    AnnounceOutage,
     Command,
     GetCounters,
     GetJobs,
@@ -104,12 +106,14 @@ class LocalDaemonGroup:
         return self._environment.clock.now()
 
     async def execute(self, command: Command[A]) -> A:
-        """Execute a command and return its reply. Only `StartDaemons` and `StartClock` block."""
+        """Execute a command and return its reply. Only three kinds of command block."""
         answer: object = None
         if isinstance(command, StartDaemons):
             answer = tuple([await self._start_daemon(name) for name in command.names])
         elif isinstance(command, StartClock):
             await self._start_clock(command)
+        elif isinstance(command, AnnounceOutage):
+            await self._announce_outage(command)
         else:
             answer = self._table[type(command)](command)
         return cast(A, answer)
@@ -190,6 +194,12 @@ class LocalDaemonGroup:
             daemon = self._daemon(name)
             if daemon is not None:
                 daemon.driver.post(RecordsLoaded(records))
+
+    async def _announce_outage(self, command: AnnounceOutage) -> None:
+        daemon = self._daemon(command.name)
+        if daemon is not None:
+            request = OutageRequest(daemon.context.me, f"+{command.warning}", command.lasting)
+            await daemon.api.outages.add(request)
 
     def _keep_link(self, command: KeepLink) -> None:
         daemon = self._daemon(command.name)

@@ -20,6 +20,7 @@ from protocols.forward import PacketIds
 from protocols.types import Instant, JobId, NodeId, PacketId
 from sim.drivers.commands import (
     A,
+    AnnounceOutage,
     Command,
     GetCounters,
     GetJobs,
@@ -44,6 +45,7 @@ from sim.outcomes.recorder import JobLog, OutcomeRecorder, job_outcome
 from sim.outcomes.samples import NodeSnapshot, census_of, samples_of
 from sim.scenario.actions import (
     Action,
+    Announce,
     Calm,
     Cut,
     Disturb,
@@ -64,7 +66,7 @@ from sim.scenario.actions import (
     Start,
     Submit,
 )
-from sim.scenario.driver_support import unsupported_reason
+from sim.scenario.driver_support import check_unannounced, unsupported_reason
 from sim.scenario.node_selection import as_names, select_nodes
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import Topology
@@ -112,7 +114,10 @@ class DaemonMesh(ABC):
             Kill: self._kill,
             Restart: self._restart,
             Partition: lambda action: self._partition(names=as_names(action.nodes)),
-            Outage: lambda action: self._outage(as_names(action.nodes), out=True),
+            Outage: self._begin_outage,
+            Announce: lambda action: self._each(
+                action, lambda name: AnnounceOutage(name, action.warning, action.lasting)
+            ),
             Restore: lambda action: self._outage(as_names(action.nodes), out=False),
             Cut: lambda action: self._cut(action.between, cut=True),
             Mend: lambda action: self._cut(action.between, cut=False),
@@ -315,6 +320,10 @@ class DaemonMesh(ABC):
 
     async def _partition(self, names: tuple[str, ...]) -> None:
         await self._set_partitions(replace(self._partitions, isolated_group=names))
+
+    async def _begin_outage(self, action: Outage) -> None:
+        check_unannounced(action)
+        await self._outage(as_names(action.nodes), out=True)
 
     async def _outage(self, names: tuple[str, ...], *, out: bool) -> None:
         others = tuple(name for name in self._partitions.isolated_each if name not in names)

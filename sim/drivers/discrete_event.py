@@ -51,6 +51,7 @@ from sim.scenario.actions import (
     Start,
     Submit,
 )
+from sim.scenario.driver_support import check_unannounced
 from sim.scenario.errors import ScenarioError
 from sim.scenario.modes import TRAFFIC, can_fail
 from sim.scenario.node_selection import as_names, select_nodes
@@ -215,9 +216,7 @@ class NodeMesh:
         self.world.recover()
 
     def _outage(self, action: Outage) -> None:
-        if action.warning:
-            message = "an outage that begins now can have no warning: do `announce` beforehand"
-            raise InputError("unsupported-action", message)
+        check_unannounced(action)
         self._cut_off(self._out | set(as_names(action.nodes)))
 
     def _announce(self, action: Announce) -> None:

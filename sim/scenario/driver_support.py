@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
+from protocols.errors import InputError
 from sim.scenario.actions import (
     Action,
-    Announce,
     Backup,
     Behave,
     ClearDisk,
@@ -57,8 +57,6 @@ def unsupported_reason(action: Action, driver: str) -> str:
     if driver == "heap":
         return ""
     match action:
-        case Announce() | Outage() if action.warning:
-            return f"its daemons announce outages only through their control sockets{_HEAP}"
         case Kill(torn=True):
             return f"`torn` commits need a modelled disk{_HEAP}"
         case Partition(one_way=True) | Cut(one_way=True):
@@ -73,6 +71,17 @@ def unsupported_reason(action: Action, driver: str) -> str:
             return ""
         case _:
             return _HEAP_ONLY.get(type(action), "")
+
+
+def check_unannounced(outage: Outage) -> None:
+    """Check an outage that begins now. A timeline has already turned its warning into `announce`.
+
+    Raises:
+        InputError: "unsupported-action" if a script has given the outage a warning.
+    """
+    if outage.warning:
+        message = "an outage that begins now can have no warning: do `announce` beforehand"
+        raise InputError("unsupported-action", message)
 
 
 def check_supported(scenario: Scenario, driver: str) -> None:

@@ -21,7 +21,7 @@ from meshd.routing.lattice_spec import LatticeSpec
 from meshd.sky import WALKER_EPOCH, sky_from_preset
 from protocols.outage import PlannedOutage
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND, Duration
-from sim.experiment import run_experiment
+from sim.experiment import DriverName, run_experiment
 from sim.faults.announcements import announce_outage
 from sim.outcomes.outcome import Outcome
 from sim.scenario.files import ScenarioFile, scenario_from_mapping, to_toml
@@ -67,14 +67,14 @@ class Harm(NamedTuple):
     """Number of times that some node suspected another, or declared it dead."""
 
 
-def measure(scenario: dict[str, Any]) -> tuple[Harm, Outcome]:
+def measure(scenario: dict[str, Any], driver: DriverName = "heap") -> tuple[Harm, Outcome]:
     """Run a scenario, given as the mapping of its TOML keys, and sum up its losses."""
     texts = dict.fromkeys(("name", "question", "method", "expectation"), "outages")
     whole = scenario_from_mapping(texts | {"mode": "full"} | scenario)
     document = ScenarioFile(Path("outages.toml"), to_toml(whole), whole)
     original = HeldShard.run_order
     with patch.object(HeldShard, "run_order", autospec=True, side_effect=original) as run_order:
-        outcome = run_experiment(document, "heap", 1)
+        outcome = run_experiment(document, driver, 1)
     runs = [(c.args[0].offer.job, c.args[0].offer.shard) for c in run_order.call_args_list]
     return _harm_of(outcome, len(runs) - len(set(runs))), outcome
 

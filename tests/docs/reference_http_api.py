@@ -7,7 +7,14 @@ from typing import Any, TypeAlias
 
 from msgspec.inspect import type_info
 
-from meshd.api import executor_schema, job_schema, schema, serving_schema, usage_schema
+from meshd.api import (
+    executor_schema,
+    job_schema,
+    outage_schema,
+    schema,
+    serving_schema,
+    usage_schema,
+)
 from meshd.api.openapi import document
 from meshd.api.routes import Operation
 from meshd.daemon.api import OPERATIONS
@@ -20,6 +27,7 @@ RECORDS = (
     vars(executor_schema)
     | vars(scene_schema)
     | vars(job_schema)
+    | vars(outage_schema)
     | vars(serving_schema)
     | vars(usage_schema)
     | vars(schema)

@@ -75,3 +75,9 @@ def test_schedule_survives_the_restart_of_every_node() -> None:
 def test_warning_before_the_start_is_refused() -> None:
     with pytest.raises(ScenarioError, match="before the start"):
         measure(_mesh("contacts", "1m"))
+
+
+def test_whole_daemons_announce_an_outage_too() -> None:
+    flow = {"count": 20, "rate_hz": 4.0, "at": "29s", "lifetime": "500ms", "pairs": [["a", "c"]]}
+    harm, _ = measure(_mesh("cables", "20s", packets=[flow], duration="36s"), "full")
+    assert harm.packets_lost == 0
