@@ -14,6 +14,7 @@ from meshd.api import (
     schema,
     serving_schema,
     usage_schema,
+    zone_schema,
 )
 from meshd.api.openapi import document
 from meshd.api.routes import Operation
@@ -30,6 +31,7 @@ RECORDS = (
     | vars(outage_schema)
     | vars(serving_schema)
     | vars(usage_schema)
+    | vars(zone_schema)
     | vars(schema)
 )
 """The combined namespaces of the schema modules, for looking up a record class by name."""
