@@ -24,7 +24,12 @@ from sim.faults.registry import (
     FaultScope,
     format_seconds,
 )
-from sim.fuzz.topologies import RandomTopology, generate_sky_topology, generate_topology
+from sim.fuzz.topologies import (
+    RandomTopology,
+    generate_lattice_topology,
+    generate_sky_topology,
+    generate_topology,
+)
 from sim.scenario.actions import Action, Serve, Slow, Submit
 from sim.scenario.schema import LetterFlow, LinkRules, Liveness, NodeRules, PacketFlow, Scenario
 
@@ -33,6 +38,12 @@ FAULTS_BEGIN_S = 10
 
 FAULTS_END_S = 60
 """Time at which all generated faults have ended, in seconds after the start."""
+
+LATTICE_EVERY = 16
+"""Interval between the seeds whose mesh is a lattice."""
+
+LATTICE_FIRST = 5
+"""The first seed whose mesh is a lattice. No planted bug relies on the seeds that this selects."""
 
 RECOVERY_S = 120
 """Time in seconds that the mesh has to recover after all faults have ended."""
@@ -74,15 +85,14 @@ def generate_scenario(seed: int) -> GeneratedScenario:
         expectation=f"No invariant breaks. {RECOVERY_S} s after the last fault all is well.",
         duration=f"{lasts_s}s",
         contact_light=f"{rng.choice((2, 5, 15))}ms",
-        link=LinkRules(
-            loss=rng.choice((0.0, 0.0, 0.0, 0.02)), lost_frames="dropped", antennas=mesh.antennas
-        ),
+        link=_link_rules(rng, mesh),
         node=NodeRules(
             commit=f"{rng.choice((0, 0, 2, 10, 80))}ms",
             beats="frames",
             operators=operators,
             slots=3 if operators > 1 else 1,  # operators share a node's slots
             craft=craft,
+            whole=mesh.whole,
         ),
         packets=_packets(rng, mesh),
         letters=_letters(rng, mesh),
@@ -103,11 +113,18 @@ def generate_scenario(seed: int) -> GeneratedScenario:
 
 
 def _mesh(seed: int, rng: Random, lasts_s: int) -> RandomTopology:
-    """Generate a topology: part of a real constellation for one seed in eight, else a graph."""
+    """Generate a topology: a lattice or part of a real constellation for some seeds, or a graph."""
+    if seed % LATTICE_EVERY == LATTICE_FIRST:
+        return generate_lattice_topology(random_stream(seed, "lattice"), FAULTS_END_S, lasts_s)
     sky = random_stream(seed, "skies")
     if sky.random() < 1 / 8:
         return generate_sky_topology(sky, FAULTS_END_S, lasts_s)
     return generate_topology(rng, lasts_s + 600)
+
+
+def _link_rules(rng: Random, mesh: RandomTopology) -> LinkRules:
+    loss = rng.choice((0.0, 0.0, 0.0, 0.02))
+    return LinkRules(isl=mesh.isl, loss=loss, lost_frames="dropped", antennas=mesh.antennas)
 
 
 def _faults(rng: Random, scope: FaultScope) -> tuple[Counter[str], list[Action]]:

@@ -2,17 +2,21 @@
 
 `generate_topology` joins named nodes by cables and intermittent contacts. `generate_sky_topology`
 uses part of a real constellation, whose contacts and propagation delays change continuously.
+`generate_lattice_topology` does the same with the link policy `lattice`.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from itertools import product
 from random import Random
-from typing import Any, TypeAlias
+from typing import Any, Literal, TypeAlias
 
 import networkx as nx
+from msgspec import UNSET, UnsetType
 
 from meshd.contacts import build_plan, policy_with
+from meshd.lattice import Lattice
 from meshd.sky import CITIES, find_city, format_time, parse_time, sky_from_preset
 from protocols.types import MINUTE, SECOND
 from sim.faults.registry import format_seconds
@@ -43,6 +47,9 @@ CRAFT = "cubesat"
 Iridium's orbit.
 """
 
+LATTICE = "D:1200:55:168/12/1"
+"""The constellation of random lattice topologies, whose links form a grid."""
+
 SNAPSHOT_S = 5
 """Interval in seconds at which a random constellation topology is checked for connectivity."""
 
@@ -61,6 +68,10 @@ class RandomTopology:
     antennas: int | None = None
     craft: str = "bench"
     """The satellites' power model, if the generated scenario simulates power."""
+    isl: str | None = None
+    """The link policy, or None for the default."""
+    whole: Literal["reached"] | UnsetType = UNSET
+    """The scenario's `node.whole`. With `reached`, the sites that are not members are alive too."""
 
 
 def generate_topology(rng: Random, lasts_s: int) -> RandomTopology:
@@ -143,6 +154,41 @@ def generate_sky_topology(rng: Random, connected_s: int, lasts_s: int) -> Random
         "epoch": format_time(start),
     }
     return RandomTopology("sky", members, tuple(sorted(pairs)), fields, ANTENNAS, CRAFT)
+
+
+def generate_lattice_topology(rng: Random, connected_s: int, lasts_s: int) -> RandomTopology:
+    """Choose 3 to 10 neighbouring satellites of a lattice, and up to two cities that see them.
+
+    The other sites are either all vacant, so that relays must repair most long paths, or all
+    dormant. The members alone are connected from `connected_s` until `lasts_s` seconds.
+    """
+    start = DAY + rng.randrange(24 * 60) * MINUTE
+    sky = sky_from_preset(LATTICE, [find_city(name) for name, *_ in CITIES])
+    lattice = Lattice.from_sky(sky, policy_with(sky, {"isl": "lattice"}))
+    instants = range(start + connected_s * SECOND, start + lasts_s * SECOND, SNAPSHOT_S * SECOND)
+    while True:  # rejection sampling, because links between planes can end
+        plane, slot = (
+            rng.randrange(count) for count in (sky.shells[0].planes, sky.shells[0].slots)
+        )
+        rows = product(range(rng.randint(1, 2)), range(rng.randint(3, 5)))
+        sites = [lattice.site_at(0, plane + p, slot + s) for p, s in rows]
+        graphs = [nx.Graph({site: lattice.peers_of(site, at) for site in sites}) for at in instants]
+        if all(nx.is_connected(graph.subgraph(sites)) for graph in graphs):
+            break
+    always = [n for n in range(sky.n_satellites, sky.n_sites) if all(n in each for each in graphs)]
+    cities = rng.sample(always, min(len(always), rng.randint(0, 2)))
+    ends = (edge for graph in graphs for edge in graph.subgraph((*sites, *cities)).edges)
+    edges = sorted({(sky.names[min(edge)], sky.names[max(edge)]) for edge in ends})
+    members = tuple(sky.names[site] for site in (*sites, *cities))
+    fields: dict[str, Any] = {
+        "constellation": LATTICE,
+        "stations": members[len(sites) :],
+        "epoch": format_time(start),
+    }
+    mesh = RandomTopology("lattice", members, tuple(edges), fields, craft=CRAFT, isl="lattice")
+    if rng.random() < 0.5:
+        return replace(mesh, whole="reached")
+    return replace(mesh, fields=fields | {"subset": Subset(members[: len(sites)])})
 
 
 def _neighbours(rng: Random) -> tuple[str, ...]:
