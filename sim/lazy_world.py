@@ -11,11 +11,14 @@ node that has only relayed packets becomes dormant again when it has been idle f
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from typing import ClassVar
 
+import msgspec
 import numpy as np
 from numpy.typing import ArrayLike
 
+import protocols
 from meshd.core import (
     AddressesChanged,
     CloseLink,
@@ -26,6 +29,7 @@ from meshd.core import (
     LivenessHinted,
     OpenLink,
     PayloadOffered,
+    RollCallModelled,
     ServiceWanted,
     Started,
     StatementAccepted,
@@ -35,10 +39,15 @@ from meshd.jobs.shard_runner import WorkPolicy
 from meshd.lattice.lattice import light_times_ns
 from meshd.node import Node, work_at
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
-from protocols.types import SECOND, Duration, Instant
+from meshd.zones.layout import ROUND_NS, layout_of
+from protocols.children import CHILD_PORT
+from protocols.errors import ProtocolError
+from protocols.forward import Packet
+from protocols.types import MINUTE, SECOND, Duration, Instant
 from sim.engine.dormant_links import DormantLinks
 from sim.engine.fleet import LatticeMedium, SiteArrays
 from sim.engine.host import Host, SkewedClock
+from sim.engine.modelled_roll_calls import modelled_tallies
 from sim.engine.trace import Trace
 from sim.invariants.packets import PACKET_TAGS, message_tag
 from sim.outcomes.outcome import PacketOutcome
@@ -53,6 +62,24 @@ RELAY_IDLE_NS = 30 * SECOND
 
 NEIGHBOURHOOD_MAX = 1_024
 """Maximum number of nodes that are introduced to a coordinator. Only a station has more nearby."""
+
+
+INTRODUCTION_NS = MINUTE
+"""Interval at which a coordinator is told its neighbourhood anew, because links change."""
+
+_COORDINATOR_PORTS = tuple(map(msgspec.msgpack.encode, (CHILD_PORT, "guard")))
+"""The encoded ports on which a node is asked to coordinate a child job, or to stand by for one."""
+
+
+def _may_coordinate(host: Host, frame: bytes) -> bool:
+    """Return whether a packet may make this host's node the coordinator of a job."""
+    if host.node is None or not any(port in frame for port in _COORDINATOR_PORTS):
+        return False
+    try:
+        packet = protocols.LINK.decode(frame)
+    except ProtocolError:
+        return False
+    return isinstance(packet, Packet) and host.node.router.is_mine(packet.destination)
 
 
 class _Hosts(dict[str, Host]):
@@ -126,6 +153,10 @@ class LazyWorld(World):
         """The hosts that run a node, by index."""
         self._relayed_at: dict[int, Instant] = {}
         """The time of the latest packet at each whole host that may become dormant again."""
+        self._introduced_at: dict[tuple[int, int], Instant] = {}
+        """The time at which each node was told its neighbourhood, by (host index, incarnation)."""
+        self._layout = layout_of(self.lattice.shells)
+        self.call_after(ROUND_NS, self._call_the_roll)
 
     def _new_medium(self) -> LatticeMedium:
         resends = not self.options.drops_lost_frames
@@ -142,6 +173,7 @@ class LazyWorld(World):
         name = self.lattice.name_of(site)
         work = work_at(self._spec, name, self._work[self.lattice.is_station(site)])
         host = self._by_site[site] = self.add(name, name, work, self._speed)
+        host.config = replace(host.config, roll_calls=False)
         self._sites.append(site)
         self.medium.set_site(host.index, site)
         host.is_dormant = bool(self.fleet.alive[site])
@@ -181,6 +213,8 @@ class LazyWorld(World):
                 self._relayed_at[host.index] = self.now
             if event.link not in host.links:
                 return
+            if _may_coordinate(host, event.frame):
+                self._introduce_neighbourhood(host)
         if host.is_dormant:
             self.links.answer(host, event)
         else:
@@ -210,6 +244,7 @@ class LazyWorld(World):
         host.disk.apply(split_commit(effects)[0])
         self.execute(host, [each for each in effects if isinstance(each, OpenLink | CloseLink)])
         self.schedule_wake(host, node.next_deadline())
+        self._report_if_aggregator(self._sites[host.index])
         self._await_contacts(host)
 
     def _catch_up_on_links(self, host: Host, node: Node) -> list[Effect]:
@@ -284,6 +319,10 @@ class LazyWorld(World):
 
     def _introduce_neighbourhood(self, host: Host) -> None:
         """Tell a node about the satellites within the reach of gossip, to place shards there."""
+        life = host.index, host.incarnation
+        if life in self._introduced_at and self.now < self._introduced_at[life] + INTRODUCTION_NS:
+            return
+        self._introduced_at[life] = self.now
         peers = self.lattice.peers_of(self._sites[host.index], self.now)
         satellites = [site for site in peers if not self.lattice.is_station(site)]
         near = self.fleet.within_hops(satellites, NEIGHBOURHOOD_HOPS - 1, self.now)
@@ -325,6 +364,32 @@ class LazyWorld(World):
         if host.node is not None:
             self._await_contacts(host)
 
+    # --- roll calls -----------------------------------------------------------------------------
+
+    def _call_the_roll(self) -> None:
+        """Give every aggregator that is whole the outcome of another round of roll calls."""
+        for district in range(self._layout.n_districts):
+            for site in self._layout.aggregators(district, self.now):
+                self._report_if_aggregator(site)
+        self.call_after(ROUND_NS, self._call_the_roll)
+
+    def _report_if_aggregator(self, site: int) -> None:
+        host = self._by_site.get(site)
+        if host is None or host.node is None or self.lattice.is_station(site):
+            return
+        district = self._layout.district_of(site)
+        if site not in self._layout.aggregators(district, self.now):
+            return
+        hosts = {each: self._by_site.get(each) for each in self._layout.district(district)}
+        loads = {
+            each: other.node.scheduler.runner.current_load(self._local_time(other))
+            for each, other in hosts.items()
+            if other is not None and other.node is not None
+        }
+        idle = host.config.work.idle
+        tallies = modelled_tallies(self._layout, district, self.fleet.alive, idle, loads)
+        self.deliver(host, RollCallModelled(tallies))
+
     # --- becoming dormant -----------------------------------------------------------------------
 
     def _retire_if_idle(self, host: Host, incarnation: int) -> None:
@@ -338,14 +403,31 @@ class LazyWorld(World):
         elif custody.packets or host.disk.unsynced or self.now < relayed_at + RELAY_IDLE_NS:
             self.call_after(RELAY_IDLE_NS, self._retire_if_idle, host, incarnation)
         else:
-            if self.checker:
-                self.checker.on_dormant(host)
-            links = dict(host.links)
-            host.crash()
-            host.links.update(links)
-            host.is_dormant = True
-            self.links.release(host)
-            del self._relayed_at[host.index], self._whole[host.index]
+            self._retire(host)
+
+    def retire_idle_nodes(self) -> None:
+        """Make every node dormant that holds no packet, to save the time that idle nodes take.
+
+        Raises:
+            ScenarioError: If a job or a letter has been submitted, whose nodes must stay whole.
+        """
+        if self.recorder.jobs or self.recorder.letters:
+            raise ScenarioError("nodes can be retired only before the first job or letter")
+        for host in list(self._whole.values()):
+            node = host.node
+            if node and not (node.forwarder.view() or node.services.view() or host.disk.unsynced):
+                self._retire(host)
+
+    def _retire(self, host: Host) -> None:
+        if self.checker:
+            self.checker.on_dormant(host)
+        links = dict(host.links)
+        host.crash()
+        host.links.update(links)
+        host.is_dormant = True
+        self.links.release(host)
+        self._relayed_at.pop(host.index, None)
+        del self._whole[host.index]
 
     # --- faults ---------------------------------------------------------------------------------
 

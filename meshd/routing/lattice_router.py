@@ -89,6 +89,9 @@ CARRIED_PRESENCE_BYTES_MAX = 4_096
 STATION_LINKS = 4
 """Number of links below which a ground station looks up further satellites in its sky."""
 
+SNAPSHOTS_MAX = 6
+"""Number of ticks whose neighbourhood is cached. Leases are timed by the routes of later ticks."""
+
 SITE_NAMES_MAX = 65_536
 """Size of the cache of site numbers by name, which all nodes in a process share."""
 
@@ -144,7 +147,7 @@ class LatticeRouter(Router):
         """The light time to each of those neighbours, with the tick for which it was computed."""
         self.node_sites = NodeSites(lattice.n_sites)
         self.paths = PathCache(pace)
-        self._snapshot: _Snapshot | None = None
+        self._snapshots: dict[Instant, _Snapshot] = {}
         self._alive: bytes | None = None
         self._lookups = PeerLookups(me, pace)
         self._unknown_peers: frozenset[int] = frozenset()
@@ -186,7 +189,7 @@ class LatticeRouter(Router):
             self._linked.pop(event.node, None)
             self._light_times.pop(event.node, None)
         self._update_ready(now)
-        self._snapshot = None
+        self._snapshots = {}
         if self._ready and (not before or len(self._ready) < before):
             self._lookups.hurry(now)
 
@@ -249,7 +252,7 @@ class LatticeRouter(Router):
             self._claimed.pop(site, None)
 
     def _routes_changed(self) -> list[Effect]:
-        self._snapshot = None
+        self._snapshots = {}
         return super()._routes_changed()
 
     # --- nodes and sites ------------------------------------------------------------------------
@@ -500,8 +503,8 @@ class LatticeRouter(Router):
     def _snapshot_at(self, at: Instant) -> _Snapshot:
         """Return the usable links between known nodes at the start of the tick that holds `at`."""
         tick = at - at % TREE_TICK_NS
-        if self._snapshot is not None and self._snapshot.tick == tick:
-            return self._snapshot
+        if (known := self._snapshots.get(tick)) is not None:
+            return known
         nodes = {site: node for site in self._claimed if (node := self.node_at(site)) is not None}
         links = planned_links(self.lattice, nodes, tick)
         for a, b in self._down_links():
@@ -518,8 +521,10 @@ class LatticeRouter(Router):
                 for node, peers in links.items()
             }
         stations = frozenset(n for site, n in nodes.items() if self.lattice.is_station(site))
-        self._snapshot = _Snapshot(tick, links, stations, {}, {})
-        return self._snapshot
+        if len(self._snapshots) >= SNAPSHOTS_MAX:
+            del self._snapshots[next(iter(self._snapshots))]
+        snapshot = self._snapshots[tick] = _Snapshot(tick, links, stations, {}, {})
+        return snapshot
 
     def _tree(self, root: NodeId, at: Instant, dead: DeadLinks = ()) -> Tree:
         snapshot = self._snapshot_at(at)
@@ -638,9 +643,9 @@ class LatticeRouter(Router):
         return delays
 
     def peek_delays_from(self, node: NodeId, at: Instant) -> Delays:
-        snapshot = self._snapshot
+        snapshots = dict(self._snapshots)
         delays = self._delays(node, at) if self._verdicts.get(node) != "gone" else NOWHERE
-        self._snapshot = snapshot
+        self._snapshots = snapshots
         return delays
 
     def _delays(self, root: NodeId, at: Instant) -> Delays:

@@ -1,13 +1,14 @@
-"""Question: do packets get through the million satellites of SpaceX's filing when some fail?
+"""Question: do packets and jobs get through SpaceX's million satellites when some of them fail?
 
-Method: every node that a packet reaches is a whole node; the other satellites are rows of arrays.
+Method: every satellite that a packet reaches is a whole node, and the others are rows of arrays.
 Under each of four faults, 1,000 packets go between cities, from cities to satellites and between
 satellites. Half of the clocks are 30 s late; 1% of the links drop all frames; 1% of the satellites
 are dead; all satellites over five regions of 1,000 km radius are dead. Nodes learn of faults only
-from their own links, except that the dead regions are in the liveness bitmap.
+from their neighbours, except that the dead regions are in the liveness bitmap. London then runs a
+job of 100,000 shards of 2 ms, while 1% of the satellites die, and also the host of one child job.
 
 Expectation: relays repair the paths, so every packet arrives, and at least 995 of 1,000 arrive
-around the dead regions.
+around the dead regions. Every shard is delivered exactly once, with the right result.
 """
 
 from __future__ import annotations
@@ -18,7 +19,10 @@ from math import asin, degrees
 from random import Random
 
 from meshd.sky.stations import GroundStation
-from protocols.types import SECOND
+from protocols.cid import cid_of
+from protocols.jobspec import JobSpec, ShardSpec
+from protocols.types import SECOND, JobId
+from sim.engine.modelled_shards import expected_outputs
 from sim.engine.random_streams import random_stream
 from sim.lazy_world import LazyWorld
 from sim.scenario.errors import ScenarioError
@@ -42,6 +46,22 @@ LATE_NS = 30 * SECOND
 REGIONS = 5
 """Number of regions over which all satellites die."""
 
+DYING_S = 10
+"""Number of seconds at the start of the job over which the satellites die."""
+
+JOB_S_MAX = 900
+"""Number of seconds after which the experiment stops waiting for the job."""
+
+PARAMETERS_MAX = {
+    "packets": 100_000,
+    "dead_share": 1,
+    "region_km": 20_000,
+    "regions_known": 1,
+    "shards": 100_000,
+    "shard_s": 60,
+}
+"""The highest value of each parameter."""
+
 SCENARIO = {
     "constellation": "spacex-odc",
     "stations": list(CITIES),
@@ -51,13 +71,22 @@ SCENARIO = {
     "invariants": False,
     "link": {"isl": "lattice"},
     "node": {"whole": "reached"},
-    "parameters": {"packets": 1_000, "dead_share": 0.01, "region_km": 1_000, "regions_known": 1},
+    "parameters": {
+        "packets": 1_000,
+        "dead_share": 0.01,
+        "region_km": 1_000,
+        "regions_known": 1,
+        "shards": 100_000,
+        "shard_s": 0.002,
+    },
     "expect": {
         "late_clocks.share": 1,
         "dead_links.share": 1,
         "dead_satellites.share": 1,
         "dead_regions.share_min": 0.995,
         "packets_repeated": 0,
+        "job_shards_missing": 0,
+        "job_shards_repeated": 0,
     },
 }
 """The scenario that the experiment runs in. The script decides how long it really lasts."""
@@ -66,12 +95,65 @@ SCENARIO = {
 def experiment(world: World) -> dict[str, float]:
     if not isinstance(world, LazyWorld):
         raise ScenarioError('this experiment needs whole = "reached" in [node]')
+    for name, value in world.options.parameters.items():
+        if not 0 <= value <= PARAMETERS_MAX[name]:
+            raise ScenarioError(f"parameters.{name} must be from 0 to {PARAMETERS_MAX[name]:,}")
+    if not world.lattice.sky.stations:
+        raise ScenarioError("this experiment needs a station, which submits the job")
     found: dict[str, float] = {}
     for name, fault in FAULTS.items():
         fault(world, random_stream(world.seed, name))
         found |= {f"{name}.{key}": value for key, value in _deliver(world).items()}
         world.recover()
-    return found
+    world.retire_idle_nodes()
+    return found | {f"job_{key}": value for key, value in _run_job(world).items()}
+
+
+# --- the job ------------------------------------------------------------------------------------
+
+
+def _run_job(world: LazyWorld) -> dict[str, float]:
+    """Run the job while satellites die, and check each result at the sink."""
+    parameters = world.options.parameters
+    city = world.lattice.sky.stations[0].name
+    shards = tuple(ShardSpec(command=(str(n),)) for n in range(int(parameters["shards"])))
+    if not shards:
+        return {"shards_missing": 0, "shards_repeated": 0}
+    model = b"a model"
+    spec = JobSpec(
+        "filing",
+        "onnx",
+        shards,
+        sink=world.host(city).id,
+        model=cid_of(model),
+        estimate_s=parameters["shard_s"],
+    )
+    log = world.recorder.jobs[world.submit(city, spec, [model])]
+    doomed = _some_satellites(world, random_stream(world.seed, "job"), parameters["dead_share"])
+    for second in range(JOB_S_MAX):
+        world.run_for(SECOND)
+        world.kill_sites(doomed[second::DYING_S] if second < DYING_S else [])
+        if second == 1:
+            _kill_a_host(world, city, log.job)
+        if log.ended_at is not None:
+            break
+    stored = world.node(city).scheduler.sink.view().get(log.job, {})
+    outputs = enumerate(expected_outputs(spec))
+    right = sum(n in stored and stored[n].output == output for n, output in outputs)
+    return {
+        "shards_missing": len(shards) - right,
+        "shards_repeated": log.reports["delivered"] - right,
+        "children_replaced": log.reports["child-replaced"],
+    }
+
+
+def _kill_a_host(world: LazyWorld, city: str, job: JobId) -> None:
+    """Kill a satellite that coordinates a child job, which 1% of deaths would rarely hit."""
+    node = world.node(city)
+    running = node.scheduler.coordinator.store.jobs.get(job)
+    children = running.split.children.values() if running and running.split else ()
+    sites = (node.router.site(child.host) for child in children if child.host != node.config.node)
+    world.kill_sites([site for site in sites if site is not None][:1])
 
 
 # --- packets ------------------------------------------------------------------------------------

@@ -206,7 +206,9 @@ def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph) -> None:
         for near in sorted(nx.ego_graph(settled, name, router.gossip_hops)):
             other = simulator.host(near)
             known = router.members.get(other.id)
-            is_known = known is not None and known.presence == other.presence
+            # No digest in a lattice shows a liar the false presence that it has signed itself.
+            is_liar = "links" in other.waived
+            is_known = known is not None and (is_liar or known.presence == other.presence)
             require(is_known, "every node knows its neighbourhood", name, near)
             way = router.predict(host.id, other.id, simulator.now)
             require(way is not None, "every reachable node has a route", name, near)

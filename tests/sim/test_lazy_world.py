@@ -8,10 +8,11 @@ from typing import Any
 import pytest
 
 from meshd.routing.lattice_router import NEIGHBOURHOOD_HOPS
+from meshd.zones.layout import ROUND_NS, layout_of
 from protocols.types import MICROSECOND, MINUTE, SECOND
 from sim import lazy_world
 from sim.drivers.discrete_event import build_world
-from sim.experiment import run_experiment
+from sim.experiment import open_scenario, run_experiment
 from sim.lazy_world import RELAY_IDLE_NS, LazyWorld
 from sim.outcomes.outcome import Outcome
 from sim.outcomes.result import result_rows, summarize_run
@@ -120,6 +121,41 @@ def test_faults_reach_dormant_and_whole_satellites_and_recovery_ends_them() -> N
     world.run_for(25 * SECOND)
     assert world.fleet.alive.all() and world.node(first[3]).neighbours.view()
     path_taken(world, "London", "Sydney")
+
+
+@pytest.mark.extended
+def test_aggregators_get_the_same_tallies_from_arrays_as_from_real_roll_calls() -> None:
+    tallies = []
+    for whole in ("all", "reached"):
+        scenario = scenario_of("D:1200:55:90/2/1", whole, duration="2m", invariants=False)
+        setting = build_topology(scenario, Path())
+        assert setting.lattice is not None
+        lattice = setting.lattice.lattice
+        world = build_world(scenario, setting, 1)
+        world.run_for(SECOND)
+        site = layout_of(lattice.shells).aggregators(0, world.now)[0]
+        world.kill(lattice.name_of((site + 20) % 90))
+        node = world.node(lattice.name_of(site))
+        world.run_for(2 * ROUND_NS + SECOND)
+        assert node.roll_calls is not None and node.roll_calls.aggregator is not None
+        tallies.append(node.roll_calls.aggregator.tallies(world.now).tallies)
+    assert tallies[0] == tallies[1] and sum(tally.free for tally in tallies[0]) == 89
+
+
+def test_a_small_version_of_the_filing_experiment_does_as_it_says() -> None:
+    document = open_scenario("filing-1m")
+    changes = [
+        ("constellation", "D:1200:55:3000/30/1"),
+        ("stations", '["London", "Sydney"]'),
+        ("parameters.packets", "3"),
+        ("parameters.shards", "1100"),
+    ]
+    scenario = with_overrides(document.scenario, changes)
+    outcome = run_experiment(document.with_scenario(scenario), "heap", 1)
+    result = summarize_run(scenario, outcome, 1.0)
+    assert result.met, result.expectations
+    assert result.metrics["packets_delivered"] == 12 and result.metrics["shards_delivered"] == 1_100
+    assert outcome.dormant > 2_000
 
 
 def test_a_million_satellites_carry_a_packet_and_the_report_counts_whole_nodes() -> None:
