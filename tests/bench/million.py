@@ -13,6 +13,7 @@ import time
 from collections.abc import Callable, Iterator
 from itertools import combinations
 from statistics import median
+from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -27,6 +28,7 @@ from meshd.sky import WALKER_EPOCH, sky_from_preset
 from meshd.sky.hypatia_presets import hypatia_stations
 from meshd.sky.timescale import DAY
 from protocols.types import MILLISECOND
+from sim.cli.output import EXIT_UNMET
 from tests.bench.measure import ROOT
 from tests.bench.measure import show as duration
 
@@ -65,11 +67,13 @@ class Measured(NamedTuple):
     peak_mb: float
 
 
-def measure_process(*arguments: str) -> Measured:
+def measure_process(*arguments: str, statuses: tuple[int, ...] = (0,)) -> Measured:
     """Run Python with some arguments, and measure that process. It must print JSON."""
     command = [sys.executable, "-c", LAUNCHER, sys.executable, *arguments]
     process = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
-    assert process.returncode == 0, f"{' '.join(arguments)} failed: {process.stderr[-2_000:]}"
+    assert process.returncode in statuses, (
+        f"{' '.join(arguments)} failed: {process.stderr[-2_000:]}"
+    )
     output, _, usage = process.stdout.rstrip().rpartition("\n")
     seconds, peak = map(float, usage.split())
     return Measured(
@@ -128,11 +132,36 @@ def gossip_rows() -> Iterator[GoalRow]:
         yield GoalRow(what, "3 kB/s at both sizes", f"{found['steady'] / 1e3:.2f} kB/s; {changing}")
 
 
+def harness_rows() -> Iterator[GoalRow]:
+    """Run `meshsim run filing-1m`, with its report, and list the delivery under each fault."""
+    with TemporaryDirectory() as folder:
+        command = ("-m", "sim.cli", "run", "filing-1m", "--json", "--out", f"{folder}/run")
+        run = measure_process(*command, statuses=(0, EXIT_UNMET))
+    metrics = run.output["metrics"]
+    goals = {
+        "dead_links": ("1% of links dead and unknown", 1_000),
+        "dead_satellites": ("1% of satellites dead and unknown", 1_000),
+        "late_clocks": ("half of the clocks 30 s late", 1_000),
+        "dead_regions": ("five dead regions in the liveness bitmap", 995),
+    }
+    for name, (what, goal) in goals.items():
+        delivered = metrics[f"{name}.delivered"]
+        measured = f"{delivered:,.0f}, at most {metrics[f'{name}.hops_most']:.0f} hops"
+        yield GoalRow(f"delivery: {what}", f"{goal:,} of 1,000", measured)
+    wrong = (
+        f"{metrics['job_shards_missing']:.0f} missing, {metrics['job_shards_repeated']:.0f} twice"
+    )
+    yield GoalRow("100,000 shards while 1% of satellites die", "each delivered once", wrong)
+    cost = f"{run.seconds:.0f} s, {run.peak_mb:,.0f} MB, {metrics['nodes_whole']:,.0f} whole nodes"
+    yield GoalRow("meshsim run filing-1m", "600 s, 8,000 MB", cost)
+
+
 PARTS: tuple[Callable[[], Iterator[GoalRow]], ...] = (
     command_rows,
     path_rows,
     baseline_rows,
     gossip_rows,
+    harness_rows,
 )
 """The functions that measure the rows of the table, in order."""
 

@@ -359,6 +359,15 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "",
             "bad-scenario",
         ),
+        Limit(
+            'sites of a simulated lattice with `whole = "all"`',
+            "sim.scenario:WHOLE_LATTICE_MAX",
+            "",
+            "bad-scenario",
+        ),
+        Limit(
+            "whole nodes at once in a simulated lattice", "sim:WHOLE_NODES_MAX", "", "bad-scenario"
+        ),
         Limit("alternative routes (`--k`)", "meshd.routing:ALTERNATIVES_MAX", "", "bad-count"),
         Limit(
             "how far in the future new orbital elements may take effect",

@@ -127,7 +127,7 @@ def test_faults_reach_dormant_and_whole_satellites_and_recovery_ends_them() -> N
 def test_aggregators_get_the_same_tallies_from_arrays_as_from_real_roll_calls() -> None:
     tallies = []
     for whole in ("all", "reached"):
-        scenario = scenario_of("D:1200:55:90/2/1", whole, duration="2m", invariants=False)
+        scenario = scenario_of("D:1200:55:90/1/0", whole, duration="2m", invariants=False)
         setting = build_topology(scenario, Path())
         assert setting.lattice is not None
         lattice = setting.lattice.lattice
@@ -145,7 +145,6 @@ def test_aggregators_get_the_same_tallies_from_arrays_as_from_real_roll_calls() 
 def test_a_small_version_of_the_filing_experiment_does_as_it_says() -> None:
     document = open_scenario("filing-1m")
     changes = [
-        ("constellation", "D:1200:55:3000/30/1"),
         ("stations", '["London", "Sydney"]'),
         ("parameters.packets", "3"),
         ("parameters.shards", "1100"),
@@ -155,7 +154,7 @@ def test_a_small_version_of_the_filing_experiment_does_as_it_says() -> None:
     result = summarize_run(scenario, outcome, 1.0)
     assert result.met, result.expectations
     assert result.metrics["packets_delivered"] == 12 and result.metrics["shards_delivered"] == 1_100
-    assert outcome.dormant > 2_000
+    assert len(outcome.nodes) < 2_000
 
 
 def test_a_million_satellites_carry_a_packet_and_the_report_counts_whole_nodes() -> None:
