@@ -257,9 +257,10 @@ class ExecutorPool:
         return reason and f"its node is about to stop qualifying: {reason}"
 
     def _position_fault(self, worker: PlacedWorker, ahead_s: float) -> str:
-        """Return why a worker's node is not over its region or in sunlight for this long, or ""."""
+        """Return why a worker's node leaves its region, sunlight or service in this time, or ""."""
         placement = self._spec.placement
-        if worker.node is None or (placement.region is None and not placement.sunlit):
+        has_outages = worker.node in self._context.node.router.outages.schedules
+        if worker.node is None or not (placement.region or placement.sunlit or has_outages):
             return ""
         request = self._request(replace(self._spec, estimate_s=ahead_s))
         candidate = Candidate(worker.node, 1, 0, 1.0, 0, 0)
