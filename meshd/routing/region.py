@@ -36,7 +36,7 @@ from protocols.types import MILLISECOND, SECOND, Duration, Instant, light_time
 Json: TypeAlias = dict[str, Any]
 
 
-class RegionQuery(msgspec.Struct, frozen=True):
+class RegionQuery(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A named region, or a circle around a city or a point, which may move at a constant speed."""
 
     place: Annotated[str, msgspec.Meta(min_length=1)]
