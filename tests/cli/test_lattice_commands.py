@@ -40,7 +40,9 @@ def test_a_route_is_explained_and_followed_over_time(tmp_path: Path) -> None:
 def test_a_region_shows_a_few_of_its_satellites_and_counts_the_rest() -> None:
     show = ("region", "show", "Nairobi", *FILED, "--at", NOON, "--for", "1m")
     inside = len(meshd(*show, "--json").json["now"])
-    lines = meshd(*show).out.splitlines()
+    passes, capacity, forecast = meshd(*show).out.split("\n\n")
+    lines = passes.splitlines()
+    assert f" {inside:,} " in capacity and f"earliest start: {NOON[:16]}" in forecast
     assert inside > 1_000 and len(lines) < 30
     assert lines[-2].startswith(f"{inside:,} satellites inside now")
 

@@ -54,6 +54,9 @@ async def test_a_split_job_is_submitted_shown_collected_and_cancelled(
         mesh = Mesh(fleet.home(NAMES[0]))
         (zone,) = (await call(client.get, "/v1/zones"))["zones"]
         assert (zone["first"], zone["alive"], zone["free"]) == (NAMES[0], 3, 3)
+        whole_earth = {"place": "London", "radius_km": "20040", "for": "1m"}
+        region = await call(client.get, "/v1/regions/forecast", whole_earth)
+        assert (region["basis"], region["capacity"]["free_slots"]) == ("zones", 3)
 
         job = (await call(client.post, "/v1/jobs", spec=echoes(7)))["job"]
         await call(mesh.wait, job)

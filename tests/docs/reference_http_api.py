@@ -19,13 +19,17 @@ from meshd.api import (
 from meshd.api.openapi import document
 from meshd.api.routes import Operation
 from meshd.daemon.api import OPERATIONS
+from meshd.daemon.handlers import regions
+from meshd.routing import region_capacity
 from meshd.scene import schema as scene_schema
 from tests.docs.markdown_tables import anchor, code, field_docs, page, table
 
 Json: TypeAlias = dict[str, Any]
 
 RECORDS = (
-    vars(executor_schema)
+    vars(regions)
+    | vars(region_capacity)
+    | vars(executor_schema)
     | vars(scene_schema)
     | vars(job_schema)
     | vars(outage_schema)
