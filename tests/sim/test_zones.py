@@ -124,7 +124,7 @@ def test_a_small_job_finds_the_only_capacity_beyond_its_neighbourhood() -> None:
 
 @pytest.mark.parametrize(
     "victim",
-    ["host", "leader", *(pytest.param(v, marks=pytest.mark.extended) for v in ("sink", "restart"))],
+    ["restart", *(pytest.param(v, marks=pytest.mark.extended) for v in ("host", "leader", "sink"))],
 )
 def test_a_split_job_survives_the_loss_of_any_node(small_children: None, victim: str) -> None:
     world, names = mesh(RINGS)
