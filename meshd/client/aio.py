@@ -40,7 +40,7 @@ class AsyncMesh:
         home: The daemon's home folder; if None, the daemon is found as `Mesh` finds it.
     """
 
-    def __init__(self, home: Path | None = None) -> None:
+    def __init__(self, home: str | Path | None = None) -> None:
         self._mesh = Mesh(home)
 
     async def status(self) -> dict[str, Any]:

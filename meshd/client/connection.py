@@ -68,9 +68,9 @@ class Client:
         answer_s: Timeout in seconds for responses. It does not apply to event streams.
     """
 
-    def __init__(self, home: Path | None, answer_s: float = ANSWER_S) -> None:
+    def __init__(self, home: str | Path | None, answer_s: float = ANSWER_S) -> None:
         self._answer_s = answer_s
-        self.home = home_to_use(home_folder()) if home is None else home_folder(home)
+        self.home = home_to_use(home_folder()) if home is None else home_folder(Path(home))
         self.remote = os.environ.get(DAEMON_VARIABLE, "") if home is None else ""
         self._place = self.remote or str(self.home)
 

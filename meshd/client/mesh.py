@@ -91,7 +91,7 @@ class Mesh:
             runs there, it uses the first daemon of `meshd local up`.
     """
 
-    def __init__(self, home: Path | None = None) -> None:
+    def __init__(self, home: str | Path | None = None) -> None:
         self._client = Client(home)
 
     def status(self) -> dict[str, Any]:

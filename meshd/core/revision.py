@@ -13,7 +13,8 @@ that revision did. Raise `REVISION` whenever the same events would lead to diffe
   have voted on a result may be asked again. A pipeline that has started has priority. Tiny shards
   and packets are batched. A job has guardians from its first state. Routes follow the measured
   delay of standing links, and a packet that loops waits for gossip.
-- Revision 3 only rewords the messages in notes and frames (`sim/released_wording.py`).
+- Revision 3 rewords the messages in notes and frames (`sim/released_wording.py`). A result includes
+  the files that its program left in `out/`. A full sink evicts the results of jobs that have ended.
 """
 
 REVISION = 3

@@ -64,7 +64,7 @@ def test_names_of_a_daemon_are_offered_as_plain_words(tmp_path: Path) -> None:
     assert offered("ping", *home, "") == []
     up(tmp_path, "--name", "New York; $(id)", "--allow-command")
     try:
-        Mesh(tmp_path).submit(Job(kind="command", command=["true"]), id="first")
+        Mesh(str(tmp_path)).submit(Job(kind="command", command=["true"]), id="first")
         assert offered("job", "show", *home, "f") == ["first"]
         assert offered("ping", *home, "") == ["new-york-id"]
         assert meshd("send", "new-york-id", "hello", home=tmp_path).code == 0
