@@ -56,7 +56,9 @@ class OutageRequest(Request, frozen=True):
     """Whether only the links between satellites go down."""
     reason: str = ""
     """Free text that is listed with the outage."""
-    replaces: Annotated[tuple[str, ...], Meta(max_length=OUTAGES_MAX)] = ()
+    replaces: Annotated[list[str], Meta(max_length=OUTAGES_MAX)] = msgspec.field(
+        default_factory=list
+    )
     """Ids of outages of the same node to cancel in the same step."""
     operator: str = ""
     """Id of the operator that will sign the change. If empty, the daemon signs it."""
