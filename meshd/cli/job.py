@@ -476,12 +476,12 @@ def _report_stall(job: dict[str, Any], reported: set[str]) -> None:
     ):
         reported.add(key)
         text = f"shard {job['shard']} failed on {job['node_name']}: {failure}"
-        print_status(*text.expandtabs().splitlines())
+        print_status(*_indented(text))
     stalled = job["status"] == "running" and not job["counts"]["held"]
     reason = re.sub(r"\d+", "", job["message"])  # Messages that differ only in numbers count once.
     if stalled and reason and reason not in reported:
         reported.add(reason)
-        print_status(*f"{job['job']} is stalled: {job['message']}".expandtabs().splitlines())
+        print_status(*_indented(f"{job['job']} is stalled: {job['message']}"))
 
 
 def job_failure(job: dict[str, Any]) -> MeshError:
@@ -494,12 +494,18 @@ def job_failure(job: dict[str, Any]) -> MeshError:
     if "\n" in reason:  # The program's own lines start on a line of their own.
         reason = re.sub(r"\A(: [^:\n]*:) ", "\\1\n", reason)
     lines = [
-        f"{name} failed ({job['code']}){reason}",
+        *_indented(f"{name} failed ({job['code']}){reason}"),
         f"{done}; each shard: meshd job show {name}",
         f"the results so far: meshd job result {name} --partial",
         f"to run the rest again: meshd job retry {name}",
     ]
     return MeshError("job-failed", "\n".join(lines))
+
+
+def _indented(message: str) -> list[str]:
+    """Split a message into lines, and indent a program's so that none can pass for meshd's own."""
+    first, *rest = message.expandtabs().splitlines()
+    return [first, *(f"  {line}" for line in rest)]
 
 
 @contextmanager

@@ -42,7 +42,6 @@ from meshd.core import Event, PlanLoaded
 from meshd.core.ports import ClockPort, ExecutorPort
 from meshd.core.revision import REVISION
 from meshd.daemon.api import OPERATIONS, DaemonApi
-from meshd.daemon.applications.piped_shards import PipedShards
 from meshd.daemon.context import DaemonContext, LightDelay
 from meshd.daemon.driver import Driver, NodePorts
 from meshd.daemon.element_updates import read_updates
@@ -53,6 +52,7 @@ from meshd.daemon.lattice_searches import LatticeSearches
 from meshd.daemon.listeners import Listeners
 from meshd.daemon.machine_watch import watch_addresses, watch_clock
 from meshd.daemon.node_names import NodeNames
+from meshd.daemon.piped_shards import PipedShards
 from meshd.daemon.planner import ContactPlanner, PendingUpdates, PlanSource, plan_source_of
 from meshd.daemon.restart import Restarter
 from meshd.daemon.sandbox import hidden_from_jobs, runnable_kinds

@@ -189,6 +189,7 @@ def test_both_daemons_of_a_copied_home_report_it(homes: list[Path], same_neighbo
 @pytest.mark.long
 def test_a_point_south_of_the_equator_is_no_option() -> None:
     words = ("region", "show", "--constellation", "iridium", "--at", "2026-06-21T12:00:00Z")
-    south, named = (meshd(*words, place).out for place in ("-17.8,179.9", "17.8S,179.9E"))
-    assert south.splitlines()[1:] == named.splitlines()[1:] != []
+    places = ("-17.8,179.9", "17.8S,179.9E")
+    south, named = (meshd(*words, place).out.replace(place, "").split() for place in places)
+    assert south == named != []
     assert "No such option" in meshd(*words, "London", "--jsn").err

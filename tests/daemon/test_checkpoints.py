@@ -57,7 +57,8 @@ async def test_a_killed_program_resumes_from_its_checkpoint(
     if killed == "daemon":
         await group.kill(holder.name)
     else:
-        (pid,) = [w._process.pid for w in group.shared.pool._workers if w._shard and w._process]
+        workers = group.shared.pool._command_workers
+        (pid,) = [w._process.pid for w in workers if w._shard and w._process]
         os.kill(pid, signal.SIGKILL)
     await until(lambda: completed(a, "count"), 60)
     (output,) = a.node.scheduler.sink.view()["count"].values()  # type: ignore[index]

@@ -165,7 +165,8 @@ def test_refusal_comes_at_once_and_says_why(mesh: Mesh, monkeypatch: pytest.Monk
     with pytest.raises(MeshError, match="not labelled gpu"):
         mesh.executor(labels=["gpu"])
     monkeypatch.setattr(executor_options, "python_version", lambda: "3.99")
-    with pytest.raises(MeshError, match=rf"no Python 3.99; it offers .*3\.{sys.version_info[1]}"):
+    refusal = rf"no node offers Python 3.99; the nodes offer .*3\.{sys.version_info[1]}.*--python"
+    with pytest.raises(MeshError, match=refusal):
         mesh.executor()
 
 

@@ -14,7 +14,7 @@ import trio
 from meshd.api.serving_schema import FrameAnswer, FramesRequest
 from meshd.daemon.applications.gateway import Gateway, ModelClient, SessionReply
 from meshd.daemon.applications.streams import real_now
-from meshd.daemon.applications.tasks import task_group
+from meshd.daemon.tasks import task_group
 from meshd.serving.choice import serving_nodes
 from meshd.serving.frame_session import ClientFrame, FrameSession
 from protocols.delimited import DelimitedReader, delimited

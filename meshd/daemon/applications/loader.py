@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from meshd.daemon.applications.serving import Serving
     from meshd.daemon.applications.streams import MeshStream, MeshStreams
     from meshd.daemon.applications.tunnel_exit import TunnelExit
-    from meshd.daemon.applications.worker_pipe import WorkerPipe
+    from meshd.daemon.worker_pipe import WorkerPipe
     from protocols.stream import Target
 
 FORWARDS_FILE = "forwards.json"

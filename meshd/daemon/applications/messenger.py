@@ -9,8 +9,8 @@ import trio
 
 from meshd.core.refusals import refusal
 from meshd.daemon.applications.streams import MeshStream, MeshStreams
-from meshd.daemon.applications.tasks import task_group
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.tasks import task_group
 from protocols.delimited import DelimitedReader, delimited
 from protocols.errors import MeshError, ProtocolError
 from protocols.serve import HEARTBEAT, HEARTBEAT_REPLY, MESSAGE_BYTES_MAX, SERVE, ServeMessage

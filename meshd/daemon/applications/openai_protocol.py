@@ -10,7 +10,7 @@ from msgspec import Meta
 from starlette.responses import Response
 
 from meshd.daemon.applications.chat import Chats, Completion, Question
-from meshd.daemon.applications.tasks import task_group
+from meshd.daemon.tasks import task_group
 from meshd.serving.generation import SamplingParameters
 from protocols.errors import MALFORMED, InputError, MeshError, NotFound
 from protocols.serve import TokenId

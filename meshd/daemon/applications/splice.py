@@ -13,7 +13,7 @@ from contextlib import suppress
 import trio
 
 from meshd.daemon.applications.streams import MeshStream
-from meshd.daemon.applications.tasks import task_group
+from meshd.daemon.tasks import task_group
 from meshd.streams.connection import SILENCE_MAX_NS
 from protocols.errors import MeshError
 from protocols.stream import SEGMENT_BYTES_MAX

@@ -14,8 +14,8 @@ import trio
 from meshd.api.serving_schema import TunnelReport
 from meshd.daemon.applications.splice import reset_on_close, splice
 from meshd.daemon.applications.streams import MeshStream, MeshStreams
-from meshd.daemon.applications.tasks import task_group
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.tasks import task_group
 from meshd.streams.exposure import LOCALHOST, Forward
 from protocols.errors import MeshError
 from protocols.stream import DATAGRAM_BYTES_MAX, Target

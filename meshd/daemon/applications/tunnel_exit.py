@@ -13,8 +13,8 @@ from meshd.adapters.atomic_file import write_atomically
 from meshd.core import Note
 from meshd.daemon.applications.splice import CONNECTED, splice
 from meshd.daemon.applications.streams import MeshStream
-from meshd.daemon.applications.tasks import task_group
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.tasks import task_group
 from meshd.streams.exposure import LOCALHOST, Exposure, exposures_for
 from protocols.errors import MALFORMED, MeshError
 from protocols.stream import DATAGRAM_BYTES_MAX, Target

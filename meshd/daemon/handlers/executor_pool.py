@@ -34,7 +34,7 @@ from protocols.types import SECOND, Cid, JobId, NodeId
 
 if TYPE_CHECKING:
     from meshd.daemon.applications.streams import MeshStream
-    from meshd.daemon.applications.worker_pipe import WorkerPipe
+    from meshd.daemon.worker_pipe import WorkerPipe
 
 TICK_S = 0.1
 """Interval at which the workers' jobs are checked."""

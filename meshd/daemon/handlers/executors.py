@@ -15,17 +15,17 @@ from meshd.api.executor_schema import ExecutorReport, OpenExecutorRequest
 from meshd.api.http import Duplex
 from meshd.api.schema import JsonObject, StoredBlob
 from meshd.daemon.applications.loader import Applications
-from meshd.daemon.applications.tasks import task_group
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.daemon.handlers.executor_pool import ExecutorPool, PlacedWorker
 from meshd.daemon.handlers.job_admission import admit, check_candidates
+from meshd.daemon.tasks import task_group
 from protocols import cid as cids
 from protocols.errors import InputError, MeshError, NotFound
 
 if TYPE_CHECKING:
     from meshd.daemon.applications.streams import MeshStream
-    from meshd.daemon.applications.worker_pipe import WorkerPipe
+    from meshd.daemon.worker_pipe import WorkerPipe
 
 EXECUTORS_MAX = 64
 """Maximum number of executors that are open on one daemon."""

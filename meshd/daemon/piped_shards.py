@@ -23,9 +23,9 @@ from meshd.api.socket_path import fits_a_socket
 from meshd.core import RunShard, ShardFinished
 from meshd.core.ports import ExecutorPort
 from meshd.daemon.applications.loader import Applications
-from meshd.daemon.applications.tasks import task_group
-from meshd.daemon.applications.worker_pipe import WorkerPipe
 from meshd.daemon.context import DaemonContext
+from meshd.daemon.tasks import task_group
+from meshd.daemon.worker_pipe import WorkerPipe
 from meshd.jobs.shard_runner import RunState
 from meshd.workers.scratch import scratch_folder
 from protocols.errors import MeshError
