@@ -74,6 +74,9 @@ ONE_RING = (
 RELAY = (LinkClass(0, 0, 10),) * 3
 """The classes of a relay shell, one for each plane in turn. They lead to idle terminals."""
 
+JOINING_CLASS = 2
+"""The class of `WALKER` that is aimed one plane nearer if a shell would otherwise fall apart."""
+
 POLAR_DEG = 60.0
 """Inclination from which a shell belongs to the polar family rather than the inclined one."""
 
@@ -105,7 +108,7 @@ def make_tables(shells: Sequence[Shell], policy: LinkPolicy) -> LatticeTables:
     """Return the kernels' tables for some circular shells under a lattice policy."""
     if all(shell.relay or _is_crowded(shell) for shell in shells):
         layouts = [_crowded_layout(shell) for shell in shells]
-        wires = _crowded_wires(shells)
+        wires = _with_planes_joined(shells, _crowded_wires(shells))
     else:
         wires = _sparse_wires(shells)
         layouts = [(len(wires) // len(shells),) * 2] * len(shells)
@@ -207,6 +210,28 @@ def _crowded_wires(shells: Sequence[Shell]) -> list[_Wire]:
     for relay, out, into in zip(relays, free_out, free_in, strict=False):
         wires += [_Wire(*relay, *into, RELAY[relay[1]]), _Wire(*out, *relay, RELAY[relay[1]])]
     return wires
+
+
+def _with_planes_joined(shells: Sequence[Shell], wires: list[_Wire]) -> list[_Wire]:
+    """Turn one class of each shell whose links would not reach all of its planes.
+
+    Within a shell, a class advances by a whole number of planes. If all those steps share a factor
+    with the number of planes, as 2, 4 and 10 do with 30, the shell falls into that many parts. The
+    turned class then differs by one plane from another. A shell with links to one or two dense
+    rings needs no change, because each such ring joins many of its planes.
+    """
+    joined = list(wires)
+    for number, shell in enumerate(shells):
+        own = [wire for wire in wires if wire.a == number]
+        if shell.relay or any(shells[wire.b].planes <= 2 for wire in own) or shell.planes <= 2:
+            continue
+        plane_deg = shell.arc_deg / shell.planes
+        steps = {w: math.floor(w.aim.node_deg / plane_deg + 0.5) for w in own if w.b == number}
+        if math.gcd(shell.planes if shell.arc_deg == 360 else 0, *steps.values()) > 1:
+            wire = next(wire for wire in own if wire.class_a == JOINING_CLASS)
+            aim = wire.aim._replace(node_deg=abs(steps[wire] - 1) * plane_deg)
+            joined[wires.index(wire)] = wire._replace(aim=aim)
+    return joined
 
 
 def _sparse_wires(shells: Sequence[Shell]) -> list[_Wire]:
