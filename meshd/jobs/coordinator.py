@@ -279,8 +279,10 @@ class JobCoordinator:
         if isinstance(message, Finished):
             self._loads.on_ended(source, (message.job, message.shard))
         job = self.store.jobs.get(message.job)
-        if job is not None and job.split is not None and source == job.sink:
-            job.split.unanswered_since = None
+        if job is not None and source == job.sink:
+            job.sink_heard_at = now
+            if job.split is not None:
+                job.split.unanswered_since = None
         refusal = _refusal(job, source, message)
         if job is None or refusal:
             note = Note(refusal, {"job": message.job, "shard": message.shard, "node": source})
@@ -321,6 +323,7 @@ class JobCoordinator:
             if job is None or refusal:
                 effects += self._leases.refuse(job, source, lease, refusal, now)
             elif job.shards[lease.shard].phase is Phase.FINISHED:
+                effects += self._sink_failover.replace_if_unanswered(job, lease.shard, now)
                 effects += self._leases.announce_result(job, lease.shard, now)
             elif job.shards[lease.shard].phase is Phase.OFFERED:  # The `Accept` was lost.
                 effects += self._leases.on_accept(job, lease.shard, source, now)

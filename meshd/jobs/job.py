@@ -72,6 +72,8 @@ class ActiveJob:
     """Number of consecutive placement attempts that found no node for at least one shard."""
     sink_lost_at: Instant | None = None
     """Time at which the unreachable sink will be replaced; None if it is not considered gone."""
+    sink_heard_at: Instant = 0
+    """Time from which the sink's silence counts, such as that of its latest message."""
     failure_code: str = ""
     """The error code with which the job must fail, or empty while it can still complete."""
     failed: set[int] = field(default_factory=set)
@@ -353,6 +355,8 @@ class ShardWatch:
     """Number of times that the shard's result has been announced to the sink."""
     announced_at: Instant = 0
     """Time at which the result was last announced to the sink; 0 if an announcement is needed."""
+    first_announced_at: Instant | None = None
+    """Time at which the current holder's result was first announced, or None if it has not been."""
     announced_by: Instant = 0
     """Arrival time of the last result announcement, as predicted when it was sent."""
 
@@ -367,6 +371,8 @@ class ShardWatch:
 
     def on_announced(self, trip_ns: Duration, now: Instant) -> None:
         """Record that the result was announced to the sink, which is `trip_ns` away."""
+        if self.first_announced_at is None:
+            self.first_announced_at = now
         self.announced_at = now
         self.announced_by = now + trip_ns
         self.deliveries += 1

@@ -23,6 +23,7 @@ from meshd.jobs.replicator import JobReplicator
 from meshd.jobs.states import IDLE, Phase, ShardRow
 from meshd.jobs.store import JobStore
 from meshd.placement.constraints import PlacementConstraints
+from meshd.placement.lattice_regions import lattice_of, regions_of, stays_until
 from meshd.placement.messenger import JobMessenger
 from meshd.placement.node_loads import LoadTable
 from meshd.placement.request import Lot
@@ -86,6 +87,7 @@ class Leases:
         self._revision = revision
         self._me = me
         self._router = router
+        self._is_in_lattice = lattice_of(router) is not None
         self._loads = loads
         self._store = store
         self._replicator = replicator
@@ -117,6 +119,10 @@ class Leases:
         leaders = self._leaders(job.name)
         offer = stages.offer_of(job, shard, self._me, lease_ns, leaders, now)
         offer = replace(offer, expected_ns=lot.work_ns)
+        if self._is_in_lattice and (regions := regions_of(job.row.spec.placement)):
+            # The holder discards the shard before it leaves, however late the shard has started.
+            leaves_at = stays_until(self._router, regions, node, now, job.deadline)
+            offer = replace(offer, ends_at=leaves_at)
         return self._send_lease(job, offer, now, lot.size_bytes)
 
     def adopt(
@@ -297,6 +303,7 @@ class Leases:
         job.settle_output(job.shard_of(shard))
         watch.deliveries = 0
         watch.announced_at = 0
+        watch.first_announced_at = None
         watch.awaiting_input = False
         if row.phase is Phase.FINISHED and row.holder is not None:
             watch.declined[row.holder] = now  # Its result was unusable, so try another node first.
@@ -524,7 +531,8 @@ class Leases:
         """Send `ResultReady` to the sink if this row holds an accepted final result.
 
         An announcement is repeated only after it has timed out. After `DELIVERIES_MAX` attempts,
-        the shard is reclaimed and run again.
+        the shard is reclaimed and run again. In a lattice, announcements to a silent sink continue
+        instead, until it answers or is replaced.
         """
         row = job.shards[number]
         watch = job.watches[number]
@@ -534,7 +542,9 @@ class Leases:
         is_announced = watch.is_announced(trip_ns, DELIVERY_NS, now)
         if job.consumers[shard] or job.producer_of(shard) != number or is_announced:
             return []
-        if watch.deliveries >= DELIVERIES_MAX:
+        is_watched = self._is_in_lattice and job.split is None and job.sink != self._me
+        is_silent = is_watched and job.sink_heard_at <= watch.announced_at
+        if watch.deliveries >= DELIVERIES_MAX and not is_silent:
             return self.reclaim(job, number, "undelivered", now)
         watch.on_announced(trip_ns, now)
         ready = ResultReady(

@@ -370,6 +370,8 @@ class Scheduler:
         if isinstance(message, Finished) and (code := self._receipts.refusal(source, message)):
             note = Note(code, {"job": message.job, "shard": message.shard, "node": source})
             return [note, *self.coordinator.on_bad_receipt(source, message, now)]
+        if self.host and isinstance(message, Offer) and message.ends_at <= now:
+            return []  # In a lattice, this node may have left the job's region by now.
         if isinstance(message, Probe):
             return self.runner.on_probe(source, message, now, behind_ns)
         handler = self._handlers.get(type(message), self.coordinator.on_message)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from functools import lru_cache
+
 from meshd.core import Effect, ReportJob
 from meshd.jobs.job import ActiveJob
 from meshd.jobs.leases import Leases
@@ -9,8 +11,10 @@ from meshd.jobs.replicated_rows import sink_row
 from meshd.jobs.replicator import JobReplicator
 from meshd.jobs.states import Phase
 from meshd.jobs.store import JobStore
+from meshd.lattice import Lattice
+from meshd.placement.lattice_regions import lattice_of
 from meshd.routing.router import Router
-from protocols.types import MINUTE, Instant, NodeId
+from protocols.types import MINUTE, SECOND, Instant, NodeId
 
 LOST_NS = 2 * MINUTE
 """Time for which a sink must be gone before it is replaced. Restarts take less time than this."""
@@ -72,6 +76,25 @@ class SinkFailover:
         job.split.unanswered_since = None
         return self._replace(job, now)
 
+    def replace_if_unanswered(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
+        """Replace the sink of an unsplit job in a lattice if a result has waited for `LOST_NS`.
+
+        The time counts only while the sink is silent although it should be reachable.
+        """
+        lattice = lattice_of(self._router)
+        since = job.watches[shard].first_announced_at
+        if lattice is None or since is None or job.sink == self._me or self.is_switching(job):
+            return []
+        waited_ns = now - max(since, job.sink_heard_at)
+        if waited_ns < LOST_NS // 8:  # A sink usually answers sooner, so skip the geometry.
+            return []
+        site = self._router.site(job.sink)
+        is_dark = site is not None and not _has_links(lattice, site, now - now % SECOND)
+        if is_dark or self._router.outages.is_avoided(job.sink, now, by_laser=False):
+            job.sink_heard_at = now
+            return []
+        return self._replace(job, now) if waited_ns >= LOST_NS * self._router.pace else []
+
     def _replace(self, job: ActiveJob, now: Instant) -> list[Effect]:
         if self._replicator and self._replicator.is_replicated(job.name):
             return self._replicator.propose(job.name, sink_row(job, self._me), now)
@@ -85,6 +108,7 @@ class SinkFailover:
         """
         job.switch_sink(sink)
         job.place_at = now
+        job.sink_heard_at = now
         effects: list[Effect] = [self._store.keep_job(job)]
         effects += [self._store.keep_shard(job, shard) for shard in range(len(job.shards))]
         effects.append(ReportJob(job.name, "redirected", node=sink))
@@ -96,3 +120,9 @@ class SinkFailover:
     def _is_gone(self, sink: NodeId, now: Instant) -> bool:
         """Return whether the sink is both suspected and unreachable; a suspect may be alive."""
         return sink in self._router.suspects and self._router.predict(self._me, sink, now) is None
+
+
+@lru_cache(64)
+def _has_links(lattice: Lattice, site: int, at: Instant) -> bool:
+    """Return whether a site has any link. It is cached because one renewal covers many shards."""
+    return bool(lattice.peers_of(site, at))

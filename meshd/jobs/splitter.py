@@ -8,6 +8,7 @@ replicated: if its host is lost, the shards that the sink lacks go into a new ch
 
 from __future__ import annotations
 
+from functools import partial
 from itertools import islice
 from random import Random
 
@@ -23,8 +24,9 @@ from meshd.jobs.replicator import JobReplicator
 from meshd.jobs.split import CHILD_SHARDS_MAX, ChildJob, SplitState, can_split
 from meshd.jobs.states import IDLE, Phase
 from meshd.jobs.store import JobStore
+from meshd.placement.lattice_regions import lattice_of, regions_of, sites_inside
 from meshd.routing.router import Router
-from meshd.zones.directory import ZoneDirectory
+from meshd.zones.directory import SiteFilter, ZoneDirectory
 from protocols.children import (
     CHILD_BYTES_MAX,
     CHILD_MARK,
@@ -147,7 +149,7 @@ class Splitter:
         site_of = self._router.site
         taken = [site for site in map(site_of, (*busy, *hosts)) if site is not None]
         excluded = {site_of(host) for host in (*split.excluded, self._me)}
-        sampled = self._zones.sample(room - len(hosts), taken, now)
+        sampled = self._zones.sample(room - len(hosts), taken, now, self._host_filter(job, now))
         hosts += [site_address(site) for site in sampled if site not in excluded]
         if not hosts and not split.children:
             split.districts = self._zones.choose_districts()
@@ -155,6 +157,17 @@ class Splitter:
         for host in hosts:
             effects += self._start(job, split, host, now)
         return effects
+
+    def _host_filter(self, job: ActiveJob, now: Instant) -> SiteFilter | None:
+        """Return a filter for the sites that are in a job's regions for its next shard, if any."""
+        spec = job.row.spec
+        lattice = lattice_of(self._router)
+        regions = regions_of(spec.placement)
+        if lattice is None or not regions:
+            return None
+        shard = job.spec_of(next(iter(job.waiting)))
+        run_ns = round(spec.work(shard).estimate_s * shard.weight * SECOND)
+        return partial(sites_inside, lattice, regions, instants=(now, now + POLL_NS + run_ns))
 
     def _start(self, job: ActiveJob, split: SplitState, host: NodeId, now: Instant) -> list[Effect]:
         """Lease the next waiting shards to a host as one child job."""
@@ -313,9 +326,14 @@ class Splitter:
 
 
 def _is_stranded(job: ActiveJob) -> bool:
-    """Return whether placement has failed for a job that this node has never offered to any."""
+    """Return whether placement has failed for a job that this node has never offered to any.
+
+    A job with a region is also stranded once the nodes that it has used have left the region.
+    """
     if not job.unplaceable_count or job.being_placed or job.rows_held():
         return False
+    if regions_of(job.row.spec.placement):
+        return not any(job.shards[shard].failures for shard in job.waiting)
     return not any(watch.work_ns or watch.declined for watch in job.watches)
 
 

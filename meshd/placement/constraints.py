@@ -1,7 +1,8 @@
 """Placement constraints: which nodes a job may run on, and why the others are ruled out.
 
 `PlacementConstraints` checks what nodes publish about themselves (features, labels and
-certificates). For region and sunlight constraints it uses the orbits in the contact plan.
+certificates). For region and sunlight constraints it uses the orbits in the contact plan, or those
+of the lattice (`lattice_regions`).
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import TypeAlias
 from meshd.contacts.coverage import CoverageTimes, coverage_of, orbital_planes
 from meshd.contacts.plan import ContactPlan
 from meshd.placement.candidates import Candidate
+from meshd.placement.lattice_regions import lattice_of, position_reason
 from meshd.placement.request import PlacementRequest
 from meshd.power.sunlight import light_again, sunlight
 from meshd.routing.router import Router
@@ -102,7 +104,7 @@ class PlacementConstraints:
         Eligible candidates are omitted.
         """
         spec = request.spec
-        checks = [*self._fixed_checks(spec), *self._position_checks(spec.placement)]
+        checks = [*self._fixed_checks(spec), *self._position_checks(spec.placement, now)]
         checks += [self._outage] if self._router.outages.schedules else []
         reasons: dict[NodeId, str] = {}
         for candidate in candidates if checks else ():
@@ -163,9 +165,12 @@ class PlacementConstraints:
         if spec.operator:
             yield self._operator(spec.operator)
 
-    def _position_checks(self, spec: PlacementSpec) -> Iterator[Check]:
+    def _position_checks(self, spec: PlacementSpec, now: Instant) -> Iterator[Check]:
         """Yield the job's checks that depend on a node's position: region and sunlight."""
         if spec.region is None and not spec.sunlit:
+            return
+        if lattice_of(self._router) is not None:
+            yield lambda node, start, end: position_reason(self._router, spec, node, now, end)
             return
         plan = self._router.plan
         if plan is None or plan.trajectory is None:

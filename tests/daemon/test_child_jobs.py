@@ -4,13 +4,16 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import numpy as np
 import pytest
 from msgspec.structs import replace
 
 from meshd.client import Mesh
 from meshd.client.connection import Client
 from meshd.config import Config
+from meshd.daemon.daemon import Daemon
 from meshd.jobs import splitter
+from meshd.sky.stations import ground_points_deg
 from meshd.zones import roll_call
 from protocols.errors import MeshError
 from protocols.types import SECOND
@@ -28,6 +31,25 @@ NAMES = ("s-1-1", "s-1-2", "s-1-3")
 def echoes(count: int) -> dict[str, object]:
     shards = [{"command": ["sh", "-c", f"echo {n}; echo log {n} >&2"]} for n in range(count)]
     return {"name": "echoes", "kind": "command", "shards": shards}
+
+
+async def check_placement_by_region(daemon: Daemon, client: Client, mesh: Mesh) -> None:
+    """Run a job and an executor over the point below the second satellite."""
+    now = daemon.context.clock.now()
+    position = daemon.lattice.spec.lattice.positions([1], now)
+    longitude, latitude = (float(each[0]) for each in ground_points_deg(position, np.array([now])))
+    placement = {"region": {"latitude_deg": latitude, "longitude_deg": longitude}}
+    job = (await call(client.post, "/v1/jobs", spec=echoes(2) | {"placement": placement}))["job"]
+    await call(mesh.wait, job)
+    shown = await call(client.get, f"/v1/jobs/{job}")
+    assert {shard["holder_name"] for shard in shown["shard_list"]} == {NAMES[1]}
+
+    def run_in_executor() -> int:
+        place = f"{abs(latitude):.2f}{'NS'[latitude < 0]},{abs(longitude):.2f}{'EW'[longitude < 0]}"
+        with mesh.executor(1, region=place) as pool:
+            return pool.submit(abs, -3).result()
+
+    assert await call(run_in_executor) == 3
 
 
 async def test_a_split_job_is_submitted_shown_collected_and_cancelled(
@@ -69,6 +91,8 @@ async def test_a_split_job_is_submitted_shown_collected_and_cancelled(
         ]
         with pytest.raises(MeshError, match="ran in child jobs"):
             await call(client.get, f"/v1/jobs/{job}/receipt")
+
+        await check_placement_by_region(daemons[0], client, mesh)
 
         failing = echoes(5) | {"keep_going": True, "retries": 0}
         failing["shards"][3] = {"command": ["false"]}

@@ -43,12 +43,8 @@ def admit(context: DaemonContext, raw: JsonObject) -> JobSpec:
             has no constellation.
     """
     spec = read_spec(context, raw)
-    has_plan = context.plan_source is not None and context.lattice is None
-    if not has_plan and (spec.placement.region is not None or spec.placement.sunlit):
+    if context.plan_source is None and (spec.placement.region is not None or spec.placement.sunlit):
         where = "over a region" if spec.placement.region is not None else "in sunlight"
-        if context.lattice is not None:
-            message = f"the job must run {where}, which a daemon in a lattice cannot ensure"
-            raise MeshError("no-candidates", f"{message}; name its nodes in placement.nodes")
         message = f"the job must run {where}, but no orbits are known"
         raise MeshError("no-candidates", f"{message}; start this daemon with --constellation")
     missing = [cid for cid in dict.fromkeys(spec.cids) if not context.blobs.has(cid)]

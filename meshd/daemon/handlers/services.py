@@ -85,6 +85,9 @@ class ServicesApi:
             message = f"the interval between a service's turns must be at least {EVERY_MIN_S:g} s"
             raise InputError("bad-service", message)
         spec = admit(self._context, request.spec)
+        if self._context.lattice is not None and (spec.placement.region or spec.placement.sunlit):
+            message = "a service needs a contact plan to follow a region, and a lattice has none"
+            raise MeshError("no-candidates", f"{message}; name its nodes in placement.nodes")
         if len(spec.shards) != 1 or spec.shards[0].input is not None or spec.stages:
             message = "a service must be one shard with no input or stages: its input is its state"
             raise InputError("bad-service", message)
