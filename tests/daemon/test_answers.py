@@ -41,6 +41,9 @@ QUERIES = {
 NO_ELEMENTS = ("/v1/elements",)
 """Paths that return 400 here, because the test's synthetic satellites have no element sets."""
 
+NO_LATTICE = ("/v1/zones",)
+"""Paths that return 404 here, because the test's constellation is not a lattice."""
+
 JOB = {"name": "j", "kind": "command", "estimate_s": 0.5, "shards": [{"command": ["true"]}] * 2}
 """A trivial command job with two shards."""
 
@@ -112,8 +115,11 @@ def test_each_answer_is_of_the_type_that_its_handler_names(tmp_path: Path) -> No
             answer = responses[operation.path]
             if operation.path in NO_ELEMENTS:
                 assert answer.status_code == 400
+            elif operation.path in NO_LATTICE:
+                assert (answer.status_code, "no-sky" in answer.text) == (404, True)
             else:
                 assert (operation.path, answer.status_code) == (operation.path, 200)
                 check(operation, answer)
     empty = {path for path, answer in responses.items() if answer.content in (b"[]", b"")}
-    assert empty == {"/v1/mail", "/v1/jobs/{job}/logs"}
+    without_numbers = "/v1/outages/catalog"  # synthetic satellites have no catalogue numbers
+    assert empty == {"/v1/mail", "/v1/jobs/{job}/logs", without_numbers}

@@ -35,8 +35,10 @@ MARKS = {
 }
 """The pages that take about a minute. Real daemons fall behind unless they run alone."""
 ERROR = re.compile(r"^meshd: .* (\[[a-z-]+\])$", re.MULTILINE)
-EXACT = re.compile(r"(cat|python) |meshd (route|links|region show) .*--(at|from) 20")
-"""Commands that print the same each time."""
+EXACT = re.compile(
+    r"cat |python (?!-m meshd.examples.diloco)|meshd (route|links|region show) .*--(at|from) 20"
+)
+"""Commands that print the same each time. The training example prints its timings."""
 
 
 @pytest.mark.long
