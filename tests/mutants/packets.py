@@ -10,6 +10,7 @@ from meshd.forwarding.custody import CustodyStore
 from meshd.forwarding.dialing import DialBackoff
 from meshd.forwarding.forwarder import Forwarder
 from meshd.forwarding.neighbours import Neighbours
+from meshd.routing import router as routing
 from meshd.routing.router import Router
 from protocols.priority import Priority
 from protocols.types import HOUR, SECOND
@@ -28,7 +29,7 @@ def custody_released_before_accepted(original):
     return route
 
 
-@mutant("the source of a packet is not authenticated", forwarding, "is_authentic")
+@mutant("the source of a packet is not authenticated", routing, "is_authentic")
 def sources_not_authenticated(original):
     return lambda packet, me, authenticator: True
 

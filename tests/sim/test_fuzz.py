@@ -13,7 +13,7 @@ from protocols.types import SECOND
 from sim.cli import app
 from sim.engine.host import SkewedClock
 from sim.engine.medium import Impairment, corrupted
-from sim.faults.registry import CREDENTIAL_LIES, FAULTS, IDENTITY_LIES
+from sim.faults.registry import ANNOUNCED_OUTAGE, CREDENTIAL_LIES, FAULTS, IDENTITY_LIES
 from sim.fuzz import shrinker
 from sim.fuzz.campaign import run_campaign
 from sim.fuzz.generator import generate_scenario
@@ -49,7 +49,7 @@ def test_every_drawn_scenario_reads_back_as_it_was_written():
 @pytest.mark.long
 def test_every_fault_is_drawn_by_some_seed():
     drawn = set().union(*(generate_scenario(seed).faults for seed in range(100)))
-    assert drawn == {*FAULTS, *CREDENTIAL_LIES, *IDENTITY_LIES}
+    assert drawn == {*FAULTS, *CREDENTIAL_LIES, *IDENTITY_LIES, ANNOUNCED_OUTAGE.name}
 
 
 @pytest.mark.long
