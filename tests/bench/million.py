@@ -11,12 +11,14 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack
 from itertools import combinations
 from statistics import median
 from tempfile import TemporaryDirectory
 from typing import Any, NamedTuple
 
 import numpy as np
+import psutil
 from rich.console import Console
 from rich.table import Table
 
@@ -37,6 +39,9 @@ START = WALKER_EPOCH + 365 * DAY
 
 PAIRS = 1_000
 """Number of random pairs of each kind that has a satellite at an end."""
+
+IDLE_S = 30
+"""Time over which an idle daemon's CPU use is measured, which is one round of the roll call."""
 
 LAUNCHER = """
 import os, subprocess, sys, time
@@ -94,6 +99,39 @@ def command_rows() -> Iterator[GoalRow]:
     delay_ms = median(run.output["one_way_ms"] for run in runs)
     yield GoalRow("meshd route London Sydney", "3 s, 300 MB", f"{seconds:.2f} s, {peak_mb:.0f} MB")
     yield GoalRow("its path", "about 11 hops, 64 ms", f"{hops} hops, {delay_ms:.1f} ms")
+
+
+def daemon_rows() -> Iterator[GoalRow]:
+    """Start three neighbouring satellites' daemons, in `spacex-odc` and then in `iridium`."""
+    start_s, resident_mb, idle = _daemons("spacex-odc", "spacex-odc-3-1-7")
+    flat_start_s, flat_mb, flat_idle = _daemons("iridium", "iridium-1")
+    yield GoalRow("a daemon's memory", "300 MB", f"{resident_mb:.0f} MB; iridium {flat_mb:.0f} MB")
+    started = f"{start_s:.1f} s; iridium {flat_start_s:.1f} s"
+    yield GoalRow("its start", "within 1 s of iridium", started)
+    yield GoalRow("its CPU when idle, with two links", "1%", f"{idle:.1%}; iridium {flat_idle:.1%}")
+
+
+def _daemons(constellation: str, plane: str) -> tuple[float, float, float]:
+    """Return three daemons' median start time, and the middle one's memory and share of a core."""
+
+    def meshd(home: str, *words: str) -> Any:
+        command = [sys.executable, "-m", "meshd.cli", *words, "--json", "--home", home]
+        return json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
+
+    with TemporaryDirectory() as folder, ExitStack() as stack:
+        times = []
+        started = []
+        for slot in (1, 2, 3):
+            site = ("--constellation", constellation, "--satellite", f"{plane}-{slot}")
+            began = time.perf_counter()
+            started.append(meshd(f"{folder}/{slot}", "up", "--detach", *site))
+            times.append(time.perf_counter() - began)
+            stack.callback(meshd, f"{folder}/{slot}", "down")
+        for neighbour in started[::2]:
+            meshd(f"{folder}/2", "connect", neighbour["addresses"][0])
+        middle = psutil.Process(started[1]["pid"])
+        time.sleep(IDLE_S / 6)  # until the first gossip has been exchanged
+        return median(times), middle.memory_info().rss / 1e6, middle.cpu_percent(IDLE_S) / 100
 
 
 def path_rows() -> Iterator[GoalRow]:
@@ -158,6 +196,7 @@ def harness_rows() -> Iterator[GoalRow]:
 
 PARTS: tuple[Callable[[], Iterator[GoalRow]], ...] = (
     command_rows,
+    daemon_rows,
     path_rows,
     baseline_rows,
     gossip_rows,
