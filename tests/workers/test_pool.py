@@ -362,9 +362,12 @@ async def test_a_cancelled_pool_leaves_no_process(tmp_path: Path) -> None:
         await pool.start_all()
         assert pool.ready == 2
         harness.order(kind="command", command=("sleep", "60"))
-        await trio.sleep(0.2)
-        started = set(psutil.Process().children(recursive=True)) - before
-        assert len(started) == 3
+        started = set()
+        with patience.fail_after(20):
+            while not any(process.name() == "sleep" for process in started):
+                await trio.sleep(0.02)
+                started = set(psutil.Process().children(recursive=True)) - before
+        assert len(started) == 4  # two workers for models, one for commands, and the command
         nursery.cancel_scope.cancel()
     assert not any(psutil.pid_exists(process.pid) for process in started)
     assert list((tmp_path / "scratch").iterdir()) == []
