@@ -36,6 +36,23 @@ or that output maps.
 SHARD_BATCHES = "bundles"
 """Feature of a node that reports tiny shards in batches and can verify batch-signed receipts."""
 
+JOBS_3 = "jobs.3"
+"""Feature that stands for all of `JOBS_3_FEATURES`, which would add 115 bytes to every presence."""
+
+JOBS_3_FEATURES = frozenset(
+    {
+        "job.archive",
+        "job.area",
+        "job.environments",
+        "job.keep_going",
+        "job.piped",
+        "job.python",
+        "job.retries",
+        "job.scratch_mb",
+    }
+)
+"""The features of the job fields that release 0.3.0 added."""
+
 STREAMS = "streams"
 """Feature of a node that accepts the byte streams on which tunnels and model serving run."""
 
@@ -74,14 +91,24 @@ def _added_fields(part: type[msgspec.Struct]) -> tuple[str, ...]:
     return tuple(field.name for field in fields if field.default is msgspec.UNSET)
 
 
+_JOB_FEATURES = {f"job.{name}" for part in JOB_PARTS for name in _added_fields(part)}
+"""The features of all job fields that were added after release 0.1.0."""
+
 NODE_FEATURES = (
     CARRY,
     SKY_RULES_2,
     WORKERS_2,
     SHARD_BATCHES,
-    *sorted({f"job.{name}" for part in JOB_PARTS for name in _added_fields(part)}),
+    *sorted(_JOB_FEATURES - JOBS_3_FEATURES),
+    JOBS_3,
 )
 """The features that the node code of this release supports, regardless of hardware."""
+
+
+def unsupported(wanted: frozenset[str], advertised: Iterable[str]) -> frozenset[str]:
+    """Return the wanted features that a node with the advertised ones does not have."""
+    listed = frozenset(advertised)
+    return wanted - listed - JOBS_3_FEATURES if JOBS_3 in listed else wanted - listed
 
 
 def accelerators_in(features: Iterable[str]) -> list[str]:

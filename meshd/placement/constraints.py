@@ -23,7 +23,7 @@ from meshd.routing.router import Router
 from meshd.sky.timescale import format_time
 from protocols.certificate import SignedCertificate, decode_certificate
 from protocols.errors import ProtocolError
-from protocols.features import ACCELERATOR, PYTHON, features_of
+from protocols.features import ACCELERATOR, PYTHON, features_of, unsupported
 from protocols.jobspec import ANY_ACCELERATOR, CPU, JobSpec, PlacementSpec
 from protocols.platforms import best_platform, platform_in, pythons_in
 from protocols.types import Duration, Instant, NodeId
@@ -286,7 +286,7 @@ class PlacementConstraints:
 def missing_features(router: Router, node: NodeId, wanted: frozenset[str]) -> frozenset[str]:
     """Return the features in `wanted` that the node does not advertise (all, if it is unknown)."""
     member = router.members.get(node) if wanted else None
-    return wanted.difference(member.presence.features) if member else wanted
+    return unsupported(wanted, member.presence.features) if member else wanted
 
 
 def plane_of(router: Router, node: NodeId) -> NodeId | int:

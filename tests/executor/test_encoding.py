@@ -22,7 +22,7 @@ from meshd.executor.worker.results import failure_of
 from meshd.executor.worker.state import StoredValues
 from protocols.cid import cid_of
 from protocols.errors import InputError, ProtocolError
-from protocols.features import NODE_FEATURES, features_of
+from protocols.features import JOBS_3, NODE_FEATURES, features_of, unsupported
 from protocols.jobspec import JobSpec
 
 FACTOR = 2
@@ -155,7 +155,11 @@ def test_options_become_the_keys_of_a_job_that_older_releases_are_spared() -> No
     assert spec.placement.region is not None and spec.placement.region.latitude_deg == 51.5
     assert (spec.limits.wall_s, spec.limits.memory_mb) == (90, 300)
     assert spec.env and spec.env["OMP_NUM_THREADS"] == "4"
-    assert {"job.python", "job.piped"} <= features_of(spec) <= set(NODE_FEATURES)
+    assert {"job.python", "job.piped"} <= features_of(spec)
+    assert not unsupported(features_of(spec), NODE_FEATURES)
+    assert {"job.python", "job.piped"} <= unsupported(
+        features_of(spec), {*NODE_FEATURES} - {JOBS_3}
+    )
 
 
 @pytest.mark.parametrize(
