@@ -10,12 +10,11 @@ import re
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, NamedTuple
-from xml.sax.handler import ContentHandler
 
 import numpy as np
 
 from meshd.intake.text import describe, plain_blanks
-from meshd.sky.formats.ndm_xml import read_xml
+from meshd.sky.formats.ndm_xml import ElementHandler, read_xml
 from meshd.sky.frames import to_teme
 from meshd.sky.timescale import FloatArray, parse_ccsds_time
 from protocols.errors import InputError
@@ -156,40 +155,28 @@ def _xml_entries(text: str) -> Iterator[_Entry]:
     return iter(handler.entries)
 
 
-class _XmlEntries(ContentHandler):
+class _XmlEntries(ElementHandler):
     """A SAX handler that turns the elements of messages into key = value entries."""
 
     def __init__(self) -> None:
         super().__init__()
         self.entries: list[_Entry] = []
-        self._locator: Any = None
-        self._text = ""
         self._unit = ""
 
-    def setDocumentLocator(self, locator: Any) -> None:
-        self._locator = locator
+    def on_start(self, element: str, attributes: Any) -> None:
+        self._unit = f" [{attributes['units']}]" if attributes.get("units") else ""
+        if element == "cdm":
+            self._add(_VERSION, attributes.get("version", ""))
 
-    def startElement(self, name: str, attrs: Any) -> None:
-        self._text = ""
-        self._unit = f" [{attrs['units']}]" if attrs.get("units") else ""
-        if name.rpartition(":")[2] == "cdm":
-            self._add(_VERSION, attrs.get("version", ""))
-
-    def characters(self, content: str) -> None:
-        self._text += content
-
-    def endElement(self, name: str) -> None:
-        keyword = name.rpartition(":")[2]
-        value = self._text.strip()
-        self._text = ""
-        if keyword == "COMMENT":
-            if (match := _LINE.fullmatch(value)) and match[1] == "HBR":
+    def on_end(self, element: str, text: str) -> None:
+        if element == "COMMENT":
+            if (match := _LINE.fullmatch(text)) and match[1] == "HBR":
                 self._add(match[1], match[2])
-        elif value and keyword != "USER_DEFINED":
-            self._add(keyword, value + self._unit)
+        elif text and element != "USER_DEFINED":
+            self._add(element, text + self._unit)
 
     def _add(self, keyword: str, value: str) -> None:
-        self.entries.append(_Entry(self._locator.getLineNumber(), keyword, value))
+        self.entries.append(_Entry(self.line, keyword, value))
 
 
 def _message(sections: list[_Section]) -> ConjunctionMessage:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import re
+from abc import ABC, abstractmethod
+from typing import Any
 from xml.sax import SAXException
 from xml.sax.handler import ContentHandler
 
@@ -12,7 +14,44 @@ from defusedxml.sax import parseString
 from protocols.errors import InputError
 
 
-def read_xml(text: str, handler: ContentHandler) -> None:
+class ElementHandler(ContentHandler, ABC):
+    """A SAX handler that reports elements by their names without a namespace prefix."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._locator: Any = None
+        self._text: list[str] = []
+
+    @abstractmethod
+    def on_start(self, element: str, attributes: Any) -> None:
+        """Handle the start tag of an element."""
+
+    @abstractmethod
+    def on_end(self, element: str, text: str) -> None:
+        """Handle the end tag of an element, given the stripped text since the previous tag."""
+
+    @property
+    def line(self) -> int:
+        """The number of the line that the parser has reached."""
+        return int(self._locator.getLineNumber())
+
+    def setDocumentLocator(self, locator: Any) -> None:
+        self._locator = locator
+
+    def startElement(self, name: str, attrs: Any) -> None:
+        self._text = []
+        self.on_start(name.rpartition(":")[2], attrs)
+
+    def characters(self, content: str) -> None:
+        self._text.append(content)
+
+    def endElement(self, name: str) -> None:
+        text = "".join(self._text).strip()
+        self._text = []
+        self.on_end(name.rpartition(":")[2], text)
+
+
+def read_xml(text: str, handler: ElementHandler) -> None:
     """Parse an XML document with a SAX handler.
 
     Raises:

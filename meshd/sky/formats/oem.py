@@ -12,14 +12,13 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from typing import Any
-from xml.sax.handler import ContentHandler
 
 import numpy as np
 
 from meshd.sky.elements import RejectedEntry
 from meshd.sky.ephemeris_identity import id_in
 from meshd.sky.formats.keywords import Keywords
-from meshd.sky.formats.ndm_xml import read_xml
+from meshd.sky.formats.ndm_xml import ElementHandler, read_xml
 from meshd.sky.frames import is_of_date, needs_rules_3, to_teme, to_utc
 from meshd.sky.rules import SKY_RULES
 from meshd.sky.tables import Method, Segment, Tabulated, check_table
@@ -173,54 +172,40 @@ def _text_blocks(text: str) -> Iterator[Block]:
         yield block
 
 
-class _XmlBlocks(ContentHandler):
+class _XmlBlocks(ElementHandler):
     """A SAX handler that collects each <segment>'s metadata and states, ignoring covariances."""
 
     def __init__(self) -> None:
         super().__init__()
         self.blocks: list[Block] = []
-        self._locator: Any = None
-        self._text: list[str] = []
         self._fields: Keywords | None = None
         """The fields of the <metadata> or <stateVector> being read, or None outside them."""
 
-    def setDocumentLocator(self, locator: Any) -> None:
-        self._locator = locator
-
-    def startElement(self, name: str, attrs: Any) -> None:
-        self._text = []
-        match name.rpartition(":")[2]:
+    def on_start(self, element: str, attributes: Any) -> None:
+        match element:
             case "segment":
-                self.blocks.append(Block(self._line()))
+                self.blocks.append(Block(self.line))
             case "metadata" if self.blocks:
                 self._fields = self.blocks[-1].meta
             case "stateVector" if self.blocks:
                 self._fields = Keywords()
             case keyword:
-                units = attrs.get("units", "")
+                units = attributes.get("units", "")
                 if units and units.lower() != _UNITS.get(keyword, units.lower()):
-                    message = f"line {self._line()}: {keyword} in {units}, not {_UNITS[keyword]}"
+                    message = f"line {self.line}: {keyword} in {units}, not {_UNITS[keyword]}"
                     raise InputError("bad-xml", message)
 
-    def characters(self, content: str) -> None:
-        self._text.append(content)
-
-    def endElement(self, name: str) -> None:
-        value = "".join(self._text).strip()
-        self._text = []
-        match name.rpartition(":")[2]:
+    def on_end(self, element: str, text: str) -> None:
+        match element:
             case "metadata":
                 self._fields = None
             case "stateVector" if self._fields is not None:
                 state = " ".join(self._fields.get(key) or "missing" for key in _STATE)
-                self.blocks[-1].rows.append((self._line(), state))
+                self.blocks[-1].rows.append((self.line, state))
                 self.blocks[-1].meta.repeated |= self._fields.repeated
                 self._fields = None
-            case keyword if value and self._fields is not None:
-                self._fields.add(keyword, value)
-
-    def _line(self) -> int:
-        return int(self._locator.getLineNumber())
+            case keyword if text and self._fields is not None:
+                self._fields.add(keyword, text)
 
 
 # --- from blocks to segments ---

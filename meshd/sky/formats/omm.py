@@ -12,7 +12,6 @@ import re
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from typing import Any, TypeAlias
-from xml.sax.handler import ContentHandler
 
 from meshd.intake.tables import read_table
 from meshd.sky.elements import (
@@ -24,7 +23,7 @@ from meshd.sky.elements import (
     object_id_of,
 )
 from meshd.sky.formats.keywords import Keywords
-from meshd.sky.formats.ndm_xml import read_xml
+from meshd.sky.formats.ndm_xml import ElementHandler, read_xml
 from meshd.sky.formats.tle import parse_lines
 from meshd.sky.rules import SKY_RULES
 from meshd.sky.timescale import parse_ccsds_time
@@ -179,7 +178,7 @@ def _past_space(text: str, at: int) -> int:
     return at
 
 
-class _XmlMessages(ContentHandler):
+class _XmlMessages(ElementHandler):
     """A SAX handler that collects the name and text of each leaf element of each <omm>.
 
     With `by_segment`, each further <segment> begins a message of its own.
@@ -191,31 +190,19 @@ class _XmlMessages(ContentHandler):
         self._has_segment = False
         self.segments_lost = 0
         self.messages: list[Message] = []
-        self._locator: Any = None
-        self._text: list[str] = []
 
-    def setDocumentLocator(self, locator: Any) -> None:
-        self._locator = locator
-
-    def startElement(self, name: str, attrs: Any) -> None:
-        self._text = []
-        element = name.rpartition(":")[2]
+    def on_start(self, element: str, attributes: Any) -> None:
         is_further = element == "segment" and self._has_segment
         if element == "omm" or (is_further and self._by_segment):
-            self.messages.append((self._locator.getLineNumber(), Keywords()))
+            self.messages.append((self.line, Keywords()))
         elif is_further:
             self.segments_lost += 1
         if element in ("omm", "segment"):
             self._has_segment = element == "segment"
 
-    def characters(self, content: str) -> None:
-        self._text.append(content)
-
-    def endElement(self, name: str) -> None:
-        value = "".join(self._text).strip()
-        self._text = []
-        if value and self.messages:
-            self.messages[-1][1].add(name.rpartition(":")[2], value)
+    def on_end(self, element: str, text: str) -> None:
+        if text and self.messages:
+            self.messages[-1][1].add(element, text)
 
 
 def _kvn_messages(text: str) -> Iterator[Message]:
