@@ -11,7 +11,7 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from meshd.adapters.terminal import print_status
+from meshd.adapters.terminal import print_warning
 from meshd.intake.functions import UserFunction, functions_in, is_function_name, split_function_name
 from meshd.intake.places import Point, is_station_file, parse_station_table, point_with_map_file
 from meshd.intake.text import (
@@ -57,14 +57,7 @@ def read_user_text(path: Path, bytes_max: int = FILE_BYTES_MAX) -> str:
         InputError: "unreadable-file" if the file is unreadable, too large, not text, or an archive
             that does not contain exactly one file.
     """
-    members = list(read_members(path, bytes_max))
-    if len(members) != 1:
-        message = f"{path} holds {len(members)} files; unpack it, and name one"
-        raise InputError("unreadable-file", message)
-    document = decode(members[0][1], str(path))
-    if document.warning:
-        _warn_once(document.warning)
-    return document.text
+    return _text_of(_read_only_member(path, bytes_max), path)
 
 
 def read_user_settings(path: Path, bytes_max: int = SETTINGS_BYTES_MAX) -> str:
@@ -73,7 +66,26 @@ def read_user_settings(path: Path, bytes_max: int = SETTINGS_BYTES_MAX) -> str:
     Raises:
         InputError: "unreadable-file" if the file cannot be read as text or is a saved web page.
     """
-    text = read_user_text(path, bytes_max)
+    return _settings_of(_read_only_member(path, bytes_max), path)
+
+
+def _read_only_member(path: Path, bytes_max: int) -> bytes:
+    members = list(read_members(path, bytes_max))
+    if len(members) != 1:
+        message = f"{path} holds {len(members)} files; unpack it, and name one"
+        raise InputError("unreadable-file", message)
+    return members[0][1]
+
+
+def _text_of(data: bytes, path: Path) -> str:
+    document = decode(data, str(path))
+    if document.warning:
+        _warn_once(document.warning)
+    return document.text
+
+
+def _settings_of(data: bytes, path: Path) -> str:
+    text = _text_of(data, path)
     if text.lstrip().startswith("<") and is_web_page(text):
         raise InputError("unreadable-file", f"{path}: {describe(text)}")
     return plain_blanks_outside_quotes(text)
@@ -111,12 +123,12 @@ def _with_embedded_map(point: Point, folder: Path) -> str:
     from meshd.sky.formats.obstruction_map import PNG_SIGNATURE, parse_picture, parse_response
 
     path = folder / Path(point.map_file).expanduser()
-    data = b"".join(data for _, data in read_members(path))
+    data = _read_only_member(path, FILE_BYTES_MAX)
     try:
         if data.startswith(PNG_SIGNATURE):
             obstructions = parse_picture(data)
         else:
-            obstructions = parse_response(read_user_settings(path, FILE_BYTES_MAX))
+            obstructions = parse_response(_settings_of(data, path))
     except InputError as error:
         raise InputError("bad-obstruction-map", f"{path}: {error.message}") from None
     return str(point._replace(obstruction_map=obstructions.to_text()))
@@ -148,4 +160,4 @@ def with_user_functions(rules: Mapping[str, Any], folder: Path = Path()) -> dict
 
 @cache
 def _warn_once(warning: str) -> None:
-    print_status(f"meshd: warning: {warning}")
+    print_warning(warning)
