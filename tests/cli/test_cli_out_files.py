@@ -73,3 +73,23 @@ def test_files_beyond_their_limit_fail_the_shard(home: Path) -> None:
     sparse = "dd if=/dev/null of=out/huge bs=1048576 seek=1025"
     run = meshd("job", "run", "--", "sh", "-c", sparse, MESHD_HOME=str(home))
     assert run.code and "the limit is 1,073,741,824" in run.err
+
+
+@pytest.mark.parametrize(
+    ("name", "script", "logged"),
+    [
+        ("stray", "touch plot.png tmp1 .cache; mkdir figures", "discarded: 'figures', 'plot.png']"),
+        ("many", "touch a b c d e f g", "discarded: 'a', 'b', 'c', 'd', 'e' and 2 more]"),
+        ("returned", "touch scratch out/plot.png", None),
+        ("result", "touch scratch out/result", None),
+        ("nothing", "cat sent.txt", None),
+    ],
+)
+def test_the_log_names_files_that_were_written_outside_out(
+    home, tmp_path, monkeypatch, name, script, logged
+):
+    monkeypatch.chdir(tmp_path)
+    Path("sent.txt").write_text("sent")
+    Mesh(home).run(Job(command=["sh", "-c", script], files=["sent.txt"]), name)
+    log = meshd("job", "logs", name, home=home).out
+    assert logged in log if logged else "discarded" not in log

@@ -24,7 +24,7 @@ from msgspec import UNSET
 
 from meshd.core import RunShard, ShardFinished
 from meshd.workers.child import command, limits
-from meshd.workers.child.out_files import pack_out_files
+from meshd.workers.child.out_files import names_in_work, pack_out_files, report_stray_files
 from meshd.workers.child.run_folder import RUN_FOLDER, RunFolder
 from meshd.workers.child.shard_blobs import ShardBlobs
 from meshd.workers.child.staging import run_staged
@@ -187,6 +187,7 @@ class Worker:
         output = Path(assignment.output)
         folder = self._run_folder
         folder.prepare(shard, blobs)
+        prepared = names_in_work(folder)
         files = FileWatch(shard, folder, output)
         try:
             if shard.kind == "command":
@@ -199,6 +200,7 @@ class Worker:
         folder.collect(output)
         folder.out_archive.unlink(missing_ok=True)
         pack_out_files(folder)
+        report_stray_files(folder, prepared)
 
     def _load_module(
         self, shard: RunShard, blobs: ShardBlobs, compiled: str | None

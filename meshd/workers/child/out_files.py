@@ -13,6 +13,36 @@ from protocols.errors import MeshError
 OUT_FILES_BYTES_MAX = BLOB_BYTES_MAX
 """Maximum size of the archive of the files that one shard leaves in `out/`."""
 
+_NAMES_LISTED_MAX = 5
+"""Maximum number of names in the note about files that were written outside `out/`."""
+
+_SCRATCH_PREFIXES = (".", "tmp", "__pycache__")
+"""Prefixes of the caches and temporary files that programs leave, as `HOME` and `TMPDIR` are here.
+"""
+
+
+def names_in_work(folder: RunFolder) -> set[str]:
+    """Return the names in the working directory, other than caches and temporary files."""
+    try:
+        names = [path.name for path in folder.work.iterdir()]
+    except OSError:  # the program has removed its folder, or made it unreadable
+        return set()
+    return {name for name in names if not name.startswith(_SCRATCH_PREFIXES)}
+
+
+def report_stray_files(folder: RunFolder, before: set[str]) -> None:
+    """Say in a program's stderr if it has created files, but none where they would be returned.
+
+    Args:
+        before: The result of `names_in_work` before the program started.
+    """
+    stray = sorted(names_in_work(folder) - before)
+    if not stray or folder.out_archive.exists() or folder.result.exists():
+        return
+    listed = ", ".join(map(repr, stray[:_NAMES_LISTED_MAX]))
+    more = f" and {len(stray) - _NAMES_LISTED_MAX:,} more" * (len(stray) > _NAMES_LISTED_MAX)
+    _log(folder, f"[only files in out/ are returned, so these are discarded: {listed}{more}]\n")
+
 
 def pack_out_files(folder: RunFolder) -> None:
     """Write the archive to `folder.out_archive`, unless the program has left no such files.
