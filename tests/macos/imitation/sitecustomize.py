@@ -4,6 +4,7 @@ Put this folder on PYTHONPATH. Python itself, trio and psutil go on knowing that
 modules of meshd and sim read sys.platform as "darwin".
 """
 
+import builtins
 import ctypes
 import os
 import resource
@@ -105,10 +106,15 @@ class _Darwin:
 _exec = SourceFileLoader.exec_module
 
 
+def _import(name, *args, **kwargs):
+    return _Darwin() if name == "sys" else builtins.__import__(name, *args, **kwargs)
+
+
 def _exec_module(self, module):
+    """Replace `sys` before a module runs, because its constants may depend on the platform."""
+    if module.__name__.partition(".")[0] in ("meshd", "sim"):
+        module.__builtins__ = vars(builtins) | {"__import__": _import}
     _exec(self, module)
-    if module.__name__.partition(".")[0] in ("meshd", "sim") and vars(module).get("sys") is sys:
-        module.sys = _Darwin()
 
 
 SourceFileLoader.exec_module = _exec_module
