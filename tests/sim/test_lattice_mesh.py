@@ -70,12 +70,17 @@ def path_taken(world: World, source: str, destination: str) -> list[str]:
 
 
 def count_searches(world: World) -> list[str]:
-    """Return a list that collects the name of every node that searches from now on."""
+    """Return a list that collects the name of every node that searches for a city from now on.
+
+    Searches for satellites are left out, because each roll call needs a path to its aggregators.
+    """
+    satellites = lattice_and_plan(SHELL)[0].lattice.n_satellites
     searchers: list[str] = []
     search = world.handlers[FindPath]
 
     def counted(host: Host, request: FindPath) -> None:
-        searchers.append(host.name)
+        if request.target >= satellites:
+            searchers.append(host.name)
         search(host, request)
 
     world.handlers[FindPath] = counted
