@@ -371,7 +371,8 @@ class Gossip:
             peer = self._peers.get(node)
             if peer is not None:
                 effects.append(CloseLink(peer.link, error.code))
-        return effects
+        # An announced outage excuses its node from the suspicions that arrive together with it.
+        return sorted(effects, key=_is_outage_schedule, reverse=True)
 
     def _on_carried(self, carried: PresenceCarried, now: Instant) -> list[Effect]:
         """Accept the presence that a packet brought from its source, without gossiping it."""
@@ -605,6 +606,10 @@ def _withdrawn(statement: Statement, now: Instant) -> list[Effect]:
             return [StatementAccepted(statement.author, SuspicionReport(()), now)]
         case _:
             return []
+
+
+def _is_outage_schedule(effect: Effect) -> bool:
+    return isinstance(effect, StatementAccepted) and isinstance(effect.body, OutageSchedule)
 
 
 def _accepted(statement: Statement) -> Effect:

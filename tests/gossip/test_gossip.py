@@ -32,6 +32,7 @@ from meshd.routing.local_health import LocalHealth
 from protocols.bounds import RECORD_BYTES_MAX
 from protocols.errors import ProtocolError
 from protocols.gossip import Ask, Digest, Have, Held, Records, Span
+from protocols.outage import OutageSchedule, PlannedOutage
 from protocols.record import (
     Beacon,
     LinkState,
@@ -39,6 +40,8 @@ from protocols.record import (
     Record,
     StandingLink,
     Statement,
+    Suspicion,
+    SuspicionReport,
     read,
     sign,
 )
@@ -508,3 +511,14 @@ def test_being_overtaken_once_is_a_lost_store_and_twice_a_copied_key() -> None:
     machine.handle(Publish(presence(), HOUR), T0)
     noted = [note in give(machine, record(A, n, "x", at=now), now=now) for n in (10, 20, 30)]
     assert noted == [False, True, False]
+
+
+def test_an_outage_is_reported_before_the_suspicions_that_arrive_with_it():
+    schedule = OutageSchedule(C, "", T0, (PlannedOutage(T0, T0 + HOUR),))
+    suspicion = SuspicionReport((Suspicion(tag_of(C), 1),))
+    sent = [(B, suspicion), (B, presence()), (C, schedule)]
+    records = [
+        sign(Statement(author, 1, T0, HOUR, body), modelled_signer(author)) for author, body in sent
+    ]
+    reported = [e.body for e in give(gossip(A), *records) if isinstance(e, StatementAccepted)]
+    assert reported == [schedule, suspicion, presence()]
