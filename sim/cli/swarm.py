@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from meshd.adapters.terminal import ProgressLine, print_bytes, print_json, print_line
+from meshd.adapters.terminal import ProgressLine, print_bytes, print_json, print_line, print_status
 from meshd.cli.output import print_fields, write_file
 from protocols.errors import MeshError
 from sim.cli.options import JsonOption
@@ -58,11 +59,8 @@ def swarm(
     began = time.perf_counter()
     try:
         with ProgressLine() as line:
-            campaign = run_campaign(
-                range(first, first + seeds),
-                min(jobs, seeds),
-                lambda so_far: line.show(_progress(so_far, seeds)),
-            )
+            report = _reporter(line, seeds)
+            campaign = run_campaign(range(first, first + seeds), min(jobs, seeds), report)
     except KeyboardInterrupt:
         fail("interrupted", EXIT_INTERRUPTED)
     wall_s = time.perf_counter() - began
@@ -119,9 +117,22 @@ def shrink(scenario: FailingScenario = None, seed: FailingSeed = 1, out: ShrunkF
     print_line(f"meshsim run {path} --seed {seed}")
 
 
-def _progress(campaign: CampaignResult, seeds: int) -> str:
-    failed = len(campaign.failed)
-    return f"{campaign.seeds} of {seeds} seeds, {failed} failed, {campaign.checks:,} checks"
+def _reporter(line: ProgressLine, seeds: int) -> Callable[[CampaignResult], None]:
+    """Return a callback that shows progress, and names each seed as soon as it has failed.
+
+    A campaign can take hours, and would otherwise lose its findings when it is interrupted.
+    """
+    named: set[int] = set()
+
+    def report(campaign: CampaignResult) -> None:
+        for result in campaign.failed:
+            if result.seed not in named:
+                named.add(result.seed)
+                print_status(f"meshsim: seed {result.seed} failed: {result.violated}")
+        failed = len(campaign.failed)
+        line.show(f"{campaign.seeds} of {seeds} seeds, {failed} failed, {campaign.checks:,} checks")
+
+    return report
 
 
 def _show(campaign: CampaignResult, wall_s: float, missing: tuple[str, ...]) -> None:

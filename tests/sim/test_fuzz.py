@@ -131,6 +131,19 @@ def test_a_seed_alone_says_what_it_drew():
     assert "every invariant held" in result.output
 
 
+@pytest.mark.long
+def test_a_failing_seed_is_named_before_the_campaign_ends(monkeypatch):
+    def run_one_and_stop(seeds, jobs):
+        with MUTANTS["acknowledge-before-commit"].plant():
+            yield run_seed(1)
+        raise KeyboardInterrupt
+
+    monkeypatch.setattr("sim.fuzz.campaign._run_all", run_one_and_stop)
+    result = CliRunner().invoke(app, ["swarm"])
+    assert result.exit_code == 130
+    assert "seed 1 failed: an accepted job is on disk" in result.stderr
+
+
 def test_a_clock_set_back_stands_until_it_is_there_again():
     clock = SkewedClock(since=100 * SECOND, offset_ns=-5 * SECOND, last_reading=100 * SECOND)
     assert clock.read(102 * SECOND) == 100 * SECOND
