@@ -490,7 +490,7 @@ def _utilization(candidates: Sequence[Candidate]) -> float:
 def _with_bid(beacon: Beacon, bid: Bid) -> Beacon:
     """Return a copy of a node's beacon, updated with the load shown by its more recent bid."""
     idle = bid.free_ns.count(0)
-    running = beacon.slots - idle
+    running = max(0, beacon.slots - idle)  # the node may have restarted with more slots
     if idle == BID_SLOTS_MAX:  # the bid's list is truncated, so more slots may be idle
         running = min(beacon.running, running)
     return Beacon(

@@ -19,6 +19,7 @@ from protocols import features, record
 from protocols.forward import Hop, Packet, authentic
 from protocols.gossip import Records
 from protocols.guard import AppendRows, Row
+from protocols.job import Bid
 from protocols.jobspec import JobSpec, ShardSpec
 from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND
@@ -45,6 +46,14 @@ def test_no_alteration_of_a_message_ends_a_node(kind: type) -> None:
     order = Random(SEED).sample(list(taken), len(taken))
     trial(sample, [*order, *refused], SEED)
     trial(sample, order[::-1], SEED, stranger=True)
+
+
+@pytest.mark.long
+def test_a_bid_may_list_more_idle_slots_than_the_beacon_of_its_node() -> None:
+    """The load of the nodes became negative, and the next auction took its square root."""
+    sample = samples(2)[Bid]
+    (bid,) = [data for data, what in altered(sample, 2)[0].items() if what == "Bid.free_ns x 16"]
+    trial(sample, [bid], 2)
 
 
 def line() -> World:
