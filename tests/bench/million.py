@@ -56,12 +56,12 @@ Linux counts a parent's memory toward the peak of its child, so the parent has t
 """
 
 
-class GoalRow(NamedTuple):
-    """One row of the table: what was measured, its goal, and the result."""
+class Figure(NamedTuple):
+    """One row of the table: what was measured, meshd's result, and what to compare it with."""
 
     what: str
-    goal: str
     measured: str
+    baseline: str = ""
 
 
 class Measured(NamedTuple):
@@ -86,7 +86,7 @@ def measure_process(*arguments: str, statuses: tuple[int, ...] = (0,)) -> Measur
     )
 
 
-def command_rows() -> Iterator[GoalRow]:
+def command_rows() -> Iterator[Figure]:
     """Run `meshd route London Sydney` at five times of a day."""
     route = ("route", "London", "Sydney", "--constellation", "spacex-odc", "--json")
     runs = [
@@ -97,18 +97,19 @@ def command_rows() -> Iterator[GoalRow]:
     peak_mb = max(run.peak_mb for run in runs)
     hops = median(run.output["hops"] for run in runs)
     delay_ms = median(run.output["one_way_ms"] for run in runs)
-    yield GoalRow("meshd route London Sydney", "3 s, 300 MB", f"{seconds:.2f} s, {peak_mb:.0f} MB")
-    yield GoalRow("its path", "about 11 hops, 64 ms", f"{hops} hops, {delay_ms:.1f} ms")
+    yield Figure("meshd route London Sydney", f"{seconds:.2f} s, {peak_mb:.0f} MB")
+    ground_ms = median(run.output["great_circle_rtt_ms"] for run in runs) / 2
+    light = f"light along the great circle: {ground_ms:.1f} ms"
+    yield Figure("its path, one way", f"{hops} hops, {delay_ms:.1f} ms", light)
 
 
-def daemon_rows() -> Iterator[GoalRow]:
+def daemon_rows() -> Iterator[Figure]:
     """Start three neighbouring satellites' daemons, in `spacex-odc` and then in `iridium`."""
     start_s, resident_mb, idle = _daemons("spacex-odc", "spacex-odc-3-1-7")
     flat_start_s, flat_mb, flat_idle = _daemons("iridium", "iridium-1")
-    yield GoalRow("a daemon's memory", "300 MB", f"{resident_mb:.0f} MB; iridium {flat_mb:.0f} MB")
-    started = f"{start_s:.1f} s; iridium {flat_start_s:.1f} s"
-    yield GoalRow("its start", "within 1 s of iridium", started)
-    yield GoalRow("its CPU when idle, with two links", "1%", f"{idle:.1%}; iridium {flat_idle:.1%}")
+    yield Figure("a daemon's memory", f"{resident_mb:.0f} MB", f"on iridium: {flat_mb:.0f} MB")
+    yield Figure("its start", f"{start_s:.1f} s", f"on iridium: {flat_start_s:.1f} s")
+    yield Figure("its CPU when idle, with two links", f"{idle:.1%}", f"on iridium: {flat_idle:.1%}")
 
 
 def _daemons(constellation: str, plane: str) -> tuple[float, float, float]:
@@ -134,67 +135,65 @@ def _daemons(constellation: str, plane: str) -> tuple[float, float, float]:
         return median(times), middle.memory_info().rss / 1e6, middle.cpu_percent(IDLE_S) / 100
 
 
-def path_rows() -> Iterator[GoalRow]:
+def path_rows() -> Iterator[Figure]:
     """Search paths between cities and satellites, each at its own instant within a year."""
     run = measure_process("-m", "tests.bench.million", "paths")
-    goals = {"cities": "1.25, at most 25 hops", "satellites": "1.35"}
     for kind, found in run.output.items():
         measured = f"{found['stretch']:.3f}, at most {found['hops']} hops"
         lost = f"; {found['lost']} without a path" if found["lost"] else ""
         what = f"median stretch: {kind} ({found['pairs']:,} pairs)"
-        yield GoalRow(what, goals.get(kind, ""), measured + lost)
+        yield Figure(what, measured + lost)
     for kind, found in run.output.items():
         times = " / ".join(map(duration, found["cpu_s"]))
-        yield GoalRow(f"a new path, p50 / p99: {kind}", "10 ms / toward 50 ms", times)
-    yield GoalRow("the process of all these searches", "", f"{run.peak_mb:.0f} MB")
+        yield Figure(f"a new path, p50 / p99: {kind}", times)
+    yield Figure("the process of all these searches", f"{run.peak_mb:.0f} MB")
 
 
-def baseline_rows() -> Iterator[GoalRow]:
+def baseline_rows() -> Iterator[Figure]:
     """Check paths against Dijkstra's algorithm on the whole graph, and time two libraries."""
     for library, search in (("scipy", "one source"), ("rustworkx", "one pair")):
         run = measure_process("-m", "tests.bench.million", library)
         found = run.output
         equal = f"{found['equal']:,} of {found['paths']:,}"
-        yield GoalRow(f"paths that cost what {library} finds", "all", equal)
         times = f"{duration(found['build_s'])} + {duration(found['search_s'])}"
-        what = f"{library}: build the graph + Dijkstra for {search}"
-        yield GoalRow(what, "", f"{times}, {run.peak_mb:.0f} MB")
+        cost = f"graph + Dijkstra for {search}: {times}, {run.peak_mb:.0f} MB"
+        yield Figure(f"paths as short as those of {library}", equal, cost)
 
 
-def gossip_rows() -> Iterator[GoalRow]:
+def gossip_rows() -> Iterator[Figure]:
     """Count what one idle satellite sends, among 100,000 satellites and among a million."""
     for preset in ("odc-100k", "spacex-odc"):
         found = measure_process("-m", "tests.bench.gossip_rate", preset).output
         what = f"gossip of an idle node: {found['satellites']:,} satellites"
         changing = f"{found['changing'] / 1e3:.2f} while the whole bitmap changes"
-        yield GoalRow(what, "3 kB/s at both sizes", f"{found['steady'] / 1e3:.2f} kB/s; {changing}")
+        yield Figure(what, f"{found['steady'] / 1e3:.2f} kB/s; {changing}")
 
 
-def harness_rows() -> Iterator[GoalRow]:
+def harness_rows() -> Iterator[Figure]:
     """Run `meshsim run filing-1m`, with its report, and list the delivery under each fault."""
     with TemporaryDirectory() as folder:
         command = ("-m", "sim.cli", "run", "filing-1m", "--json", "--out", f"{folder}/run")
         run = measure_process(*command, statuses=(0, EXIT_UNMET))
     metrics = run.output["metrics"]
-    goals = {
-        "dead_links": ("1% of links dead and unknown", 1_000),
-        "dead_satellites": ("1% of satellites dead and unknown", 1_000),
-        "late_clocks": ("half of the clocks 30 s late", 1_000),
-        "dead_regions": ("five dead regions in the liveness bitmap", 995),
+    faults = {
+        "dead_links": "1% of links dead and unknown",
+        "dead_satellites": "1% of satellites dead and unknown",
+        "late_clocks": "half of the clocks 30 s late",
+        "dead_regions": "five dead regions in the liveness bitmap",
     }
-    for name, (what, goal) in goals.items():
+    for name, what in faults.items():
         delivered = metrics[f"{name}.delivered"]
-        measured = f"{delivered:,.0f}, at most {metrics[f'{name}.hops_most']:.0f} hops"
-        yield GoalRow(f"delivery: {what}", f"{goal:,} of 1,000", measured)
+        hops = metrics[f"{name}.hops_most"]
+        yield Figure(f"delivery: {what}", f"{delivered:,.0f} of 1,000, at most {hops:.0f} hops")
     wrong = (
         f"{metrics['job_shards_missing']:.0f} missing, {metrics['job_shards_repeated']:.0f} twice"
     )
-    yield GoalRow("100,000 shards while 1% of satellites die", "each delivered once", wrong)
+    yield Figure("100,000 shards while 1% of satellites die", wrong)
     cost = f"{run.seconds:.0f} s, {run.peak_mb:,.0f} MB, {metrics['nodes_whole']:,.0f} whole nodes"
-    yield GoalRow("meshsim run filing-1m", "600 s, 8,000 MB", cost)
+    yield Figure("meshsim run filing-1m", cost)
 
 
-PARTS: tuple[Callable[[], Iterator[GoalRow]], ...] = (
+PARTS: tuple[Callable[[], Iterator[Figure]], ...] = (
     command_rows,
     daemon_rows,
     path_rows,
@@ -208,7 +207,7 @@ PARTS: tuple[Callable[[], Iterator[GoalRow]], ...] = (
 def show(console: Console) -> None:
     """Measure all parts and print one table."""
     compile_lattice_kernels(lambda line: None)
-    table = Table("on spacex-odc", "goal", "measured", box=None)
+    table = Table("on spacex-odc", "meshd", "baseline", box=None)
     for part in PARTS:
         for row in part():
             table.add_row(*row)
