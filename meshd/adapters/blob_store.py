@@ -171,6 +171,14 @@ class BlobStore:
             self._drop_partial(cid)
             return "stored" if self.has(cid) else "store-failed"
 
+    def retain(self, cid: Cid) -> int | None:
+        """Protect a complete blob from eviction and return its size, or None if there is none."""
+        with self._lock:
+            size = self.size(cid)
+            if size is not None:
+                self._unrelease(cid)
+            return size
+
     def release(self, cid: Cid) -> None:
         """Mark a blob as no longer needed, so that it may be evicted. Discard it if incomplete."""
         self._drop_partial(cid)

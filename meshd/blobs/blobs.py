@@ -29,6 +29,7 @@ from meshd.core import (
     PayloadLost,
     PayloadOffered,
     PieceWritten,
+    ReleaseBlob,
     RoutesChanged,
     ShardCheckpointed,
     ShardFinished,
@@ -121,6 +122,16 @@ class Blobs:
         any peer.
         """
         return self._server.usage
+
+    def is_outdated(self, effect: Effect) -> bool:
+        """Return whether a driver must skip an effect, because it releases a blob that is in use.
+
+        A release can wait for a commit, and a later event can claim the same blob meanwhile.
+        """
+        if not isinstance(effect, ReleaseBlob):
+            return False
+        is_open = effect.cid in self._fetches and effect.cid not in self._waiting
+        return is_open or effect.cid in self.pins
 
     def handle(self, event: Event, now: Instant) -> list[Effect]:
         effects = self._handle(event, now)

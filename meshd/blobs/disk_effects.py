@@ -65,7 +65,7 @@ def _write(write: WriteBlob, store: BlobPort) -> str:
 def _perform(effect: Effect, store: BlobPort) -> Iterable[Event]:
     match effect:
         case OpenBlob(cid=cid):
-            whole = store.size(cid)
+            whole = store.retain(cid)
             return [
                 BlobOpened(cid, *store.resume(cid)) if whole is None else BlobStored(cid, whole)
             ]

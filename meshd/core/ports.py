@@ -80,6 +80,10 @@ class BlobPort(Protocol):
         """
         ...
 
+    def retain(self, cid: Cid) -> int | None:
+        """Undo any release of a complete blob and return its size, or None if there is none."""
+        ...
+
     def release(self, cid: Cid) -> None: ...
     def size(self, cid: Cid) -> int | None:
         """Return the size of a blob in bytes, or None if it is missing or incomplete."""

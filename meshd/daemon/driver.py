@@ -40,6 +40,7 @@ from meshd.core import (
     PayloadOffered,
     Persist,
     PlanLoaded,
+    ReleaseBlob,
     ReportJob,
     RunShard,
     SendFrame,
@@ -480,6 +481,8 @@ class Driver:
             case ReportJob():
                 ports.on_work(effect)
                 self._notify(effect)
+            case ReleaseBlob() if self.node.blobs.is_outdated(effect):
+                pass
             case for_disk if isinstance(for_disk, DISK_EFFECTS):
                 self._disk_queue.append(for_disk)
                 self._disk_wakeup.set()

@@ -207,6 +207,9 @@ class MemoryBlobStore:
         self._blobs[cid] = compacted(whole)
         return "stored"
 
+    def retain(self, cid: Cid) -> int | None:
+        return self.size(cid)  # A released blob that is still here is never evicted.
+
     def release(self, cid: Cid) -> None:
         self._partials.pop(cid, None)
         if not self.keeps_released:

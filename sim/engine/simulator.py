@@ -378,5 +378,7 @@ class Simulator(ABC):
         self.post(host, LetterTaken(arrived.number), self.now + LETTER_READ_DELAY_NS)
 
     def _access_disk(self, host: Host, effect: DiskEffect) -> None:
+        if host.node is not None and host.node.blobs.is_outdated(effect):
+            return
         for event in perform_disk_effects([effect], host.blobs):
             self.post(host, event)

@@ -12,6 +12,8 @@ from hypothesis import strategies as st
 
 from meshd.adapters.blob_store import BlobStore, name_file
 from meshd.adapters.partial_blob import PartialBlob
+from meshd.blobs.disk_effects import perform_disk_effects
+from meshd.core import BlobStored, OpenBlob
 from protocols.cid import cid_of
 from protocols.errors import MeshError
 from protocols.types import Cid
@@ -162,6 +164,14 @@ def test_a_released_blob_is_pinned_again_by_another_put(store: BlobStore) -> Non
     cid = store.put(b"a" * 900)
     store.release(cid)
     store.put(b"a" * 900)
+    assert store.write(NAME, 0, b"b" * 101, 101) == "store-full"
+    assert store.has(cid)
+
+
+def test_a_released_blob_is_pinned_again_when_a_fetch_finds_it(store: BlobStore) -> None:
+    cid = store.put(b"a" * 900)
+    store.release(cid)
+    assert perform_disk_effects([OpenBlob(cid)], store) == [BlobStored(cid, 900)]
     assert store.write(NAME, 0, b"b" * 101, 101) == "store-full"
     assert store.has(cid)
 

@@ -7,12 +7,15 @@ import trio
 import trio.testing
 
 from meshd.core import (
+    BlobKept,
+    BlobWanted,
     BootstrapAddressChanged,
     Effect,
     FrameReceived,
     LinkDown,
     Note,
     Persist,
+    ReleaseBlob,
     RunShard,
 )
 from meshd.daemon.driver import INBOX_BYTES_MAX, INBOX_FRAMES_MAX, Driver, NodePorts
@@ -145,6 +148,29 @@ async def test_all_rows_of_an_event_are_in_one_commit() -> None:
         b"older",
         b"newer",
     ]
+
+
+@pytest.mark.parametrize("is_wanted_again", [False, True])
+async def test_a_release_that_waits_for_a_commit_yields_to_a_later_claim(is_wanted_again) -> None:
+    stub = Stub()
+    ports = ports_of(stub)
+    cid = ports.blobs.hold(b"a model")
+    driver = new_driver()
+    stub.gate.set()
+    async with trio.open_nursery() as nursery:
+        await nursery.start(driver.run, ports)
+        await driver.submit(BlobKept(cid, True))
+        stub.gate = trio.Event()
+        driver.post(BlobKept(cid, False))
+        if is_wanted_again:
+            driver.post(BlobWanted(cid, NodeId("other"), SECOND))
+            await until(lambda: driver.node.blobs.pins.counts.get(cid) and not driver._inbox)
+        stub.gate.set()
+        await driver.submit(BootstrapAddressChanged(NodeId("friend"), "", False))
+        driver._perform([ReleaseBlob(last := ports.blobs.hold(b"last in the disk's queue"))])
+        await until(lambda: ports.blobs.size(last) is None)
+        assert (ports.blobs.size(cid) is not None) == is_wanted_again
+        nursery.cancel_scope.cancel()
 
 
 async def test_no_event_is_handled_before_the_first_commit_is_on_disk() -> None:

@@ -14,6 +14,7 @@ from meshd.jobs.states import JobStatus
 from meshd.power.spacecraft import SPACECRAFT
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.engine.modelled_shards import HostExecutor
+from sim.fuzz.seed_run import run_seed
 from sim.scenario.actions import ClearDisk, FillDisk, Serve, Swallow
 from sim.scenario.workload import modelled_service_turn
 from sim.world import World, WorldOptions
@@ -301,3 +302,9 @@ def test_a_blob_is_asked_for_again_as_soon_as_a_partition_has_healed():
     world.heal()
     world.run_for(12 * SECOND)
     assert cid in fetcher.blobs.cids()
+
+
+@pytest.mark.long
+def test_a_blob_that_is_claimed_again_during_a_commit_stays():
+    """Guard against a release, held back by a commit, that removes a blob in renewed use."""
+    assert run_seed(309).violated == ""
