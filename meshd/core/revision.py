@@ -13,8 +13,10 @@ that revision did. Raise `REVISION` whenever the same events would lead to diffe
   have voted on a result may be asked again. A pipeline that has started has priority. Tiny shards
   and packets are batched. A job has guardians from its first state. Routes follow the measured
   delay of standing links, and a packet that loops waits for gossip.
-- Revision 3 rewords the messages in notes and frames (`sim/released_wording.py`). A result includes
-  the files that its program left in `out/`. A full sink evicts the results of jobs that have ended.
+- Revision 3 is release 0.3.0. It rewords the messages in notes and frames
+  (`sim/released_wording.py`). A result includes the files that its program left in `out/`. A full
+  sink evicts the results of jobs that have ended. Stopped services do not count towards the limit
+  on services. A node with few slots still takes one shard of each other operator.
 """
 
 REVISION = 3
