@@ -231,7 +231,7 @@ async def test_commands_get_files_and_several_inputs(harness: ExecutorHarness) -
 async def test_standard_error_is_passed_on_at_once_and_up_to_a_limit(
     harness: ExecutorHarness,
 ) -> None:
-    script = "echo begun >&2; until [ -e go ]; do sleep 0.05; done; echo over >&2"
+    script = "echo begun >&2; until [ -e go ]; do sleep 0.05; done; rm go; echo over >&2"
     run_ = harness.order(kind="command", command=("sh", "-c", script))
     with patience.fail_after(20):
         while not harness.logged:  # noqa: ASYNC110 - a list has no event to wait for
