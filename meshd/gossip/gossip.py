@@ -372,7 +372,8 @@ class Gossip:
             if peer is not None:
                 effects.append(CloseLink(peer.link, error.code))
         # An announced outage excuses its node from the suspicions that arrive together with it.
-        return sorted(effects, key=_is_outage_schedule, reverse=True)
+        effects.sort(key=_is_outage_schedule, reverse=True)
+        return effects
 
     def _on_carried(self, carried: PresenceCarried, now: Instant) -> list[Effect]:
         """Accept the presence that a packet brought from its source, without gossiping it."""
