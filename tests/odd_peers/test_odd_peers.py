@@ -25,7 +25,7 @@ from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND
 from sim.world import World, WorldOptions
 from tests.odd_peers.scene import TYPES, altered, busy_world, samples, trial
-from tests.sim.sample_worlds import START, cabled, submit
+from tests.sim.sample_worlds import START, WORKER, cabled, submit
 
 SEED = 1
 UNCHECKED = WorldOptions(check_invariants=False)
@@ -53,7 +53,8 @@ def test_a_bid_may_list_more_idle_slots_than_the_beacon_of_its_node() -> None:
     """The load of the nodes became negative, and the next auction took its square root."""
     sample = samples(2)[Bid]
     (bid,) = [data for data, what in altered(sample, 2)[0].items() if what == "Bid.free_ns x 16"]
-    trial(sample, [bid], 2)
+    assert decode(bid, type=Bid).free_ns.count(0) > WORKER.slots
+    trial(sample, [bid], 2)  # raises if a node fails
 
 
 def line() -> World:
