@@ -7,6 +7,7 @@ uses part of a real constellation, whose contacts and propagation delays change 
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from itertools import product
 from random import Random
@@ -172,7 +173,7 @@ def generate_lattice_topology(rng: Random, connected_s: int, lasts_s: int) -> Ra
         )
         rows = product(range(rng.randint(1, 2)), range(rng.randint(3, 5)))
         sites = [lattice.site_at(0, plane + p, slot + s) for p, s in rows]
-        graphs = [nx.Graph({site: lattice.peers_of(site, at) for site in sites}) for at in instants]
+        graphs = _snapshots(lattice, sites, instants)
         if all(nx.is_connected(graph.subgraph(sites)) for graph in graphs):
             break
     always = [n for n in range(sky.n_satellites, sky.n_sites) if all(n in each for each in graphs)]
@@ -189,6 +190,20 @@ def generate_lattice_topology(rng: Random, connected_s: int, lasts_s: int) -> Ra
     if rng.random() < 0.5:
         return replace(mesh, whole="reached")
     return replace(mesh, fields=fields | {"subset": Subset(members[: len(sites)])})
+
+
+def _snapshots(lattice: Lattice, sites: Sequence[int], instants: range) -> list[nx.Graph[int]]:
+    """Return the graph of the links of some sites at each instant."""
+    contacts = {site: lattice.contacts_of(site, instants.start, instants.stop) for site in sites}
+    return [
+        nx.Graph(
+            {
+                site: [contact.peer for contact in own if contact.begin <= at < contact.finish]
+                for site, own in contacts.items()
+            }
+        )
+        for at in instants
+    ]
 
 
 def _neighbours(rng: Random) -> tuple[str, ...]:
