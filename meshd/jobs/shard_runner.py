@@ -163,7 +163,7 @@ class ShardRunner:
         self._draining = False
         self._replica_slots = 0.0
         """Number of slots' worth of computing that model replicas do, rounded to a tenth."""
-        self.beacon_publisher = BeaconPublisher()
+        self.beacon_publisher = BeaconPublisher(revision)
         self._idle = self._load = policy.idle
         self._load_of = (0, 1.0)
         """The (schedule change count, speed) for which the cached `_load` was computed."""

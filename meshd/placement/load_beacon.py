@@ -6,7 +6,10 @@ differs from the idle load that other nodes assume by default.
 
 from __future__ import annotations
 
+from msgspec.structs import replace
+
 from meshd.core import Effect, Publish
+from meshd.core.revision import REVISION
 from protocols.record import Beacon
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 
@@ -29,6 +32,12 @@ It is the same for every beacon. If an old beacon outlived a newer one, nodes th
 newer one would spread the old one again.
 """
 
+QUEUE_CHANGE_MIN = 0.25
+"""Fraction by which a queue must shrink before a node publishes that ahead of the next period.
+
+Every beacon is flooded to all nodes, so a long queue must not cause one for each of its shards.
+"""
+
 
 class BeaconPublisher:
     """Rate-limits a node's load beacons, and suppresses them while the node is idle.
@@ -37,7 +46,8 @@ class BeaconPublisher:
     statement, because other nodes assume that load by default.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, revision: int = REVISION) -> None:
+        self._queue_change_min = QUEUE_CHANGE_MIN if revision >= 3 else 0.0
         self.publish_at: Instant | None = 0
         """Time at which the next beacon is due, or None while other nodes already know the load."""
         self._known: Beacon | None = None
@@ -60,7 +70,7 @@ class BeaconPublisher:
             self.publish_at = None
             return []
         due = self.publish_at
-        if due is None or current != self._last:
+        if due is None or self._has_changed(current):
             soonest = self._published_at + gap_ns
             due = soonest if due is None else min(due, soonest)
         self.publish_at = due
@@ -71,3 +81,16 @@ class BeaconPublisher:
         periods = -(-gap_ns // BEACON_PERIOD_NS)
         self.publish_at = now - now % BEACON_PERIOD_NS + periods * BEACON_PERIOD_NS
         return [Publish(current, BEACON_TTL_NS)]
+
+    def _has_changed(self, current: Beacon) -> bool:
+        """Return whether the load differs from the last beacon by more than a slightly shorter
+        queue.
+        """
+        last = self._last
+        if last is None or current.queued >= last.queued:
+            return current != last
+        return (
+            last.queued - current.queued >= self._queue_change_min * last.queued
+            or abs(last.wait_ns - current.wait_ns) >= self._queue_change_min * last.wait_ns
+            or replace(current, queued=last.queued, wait_ns=last.wait_ns) != last
+        )

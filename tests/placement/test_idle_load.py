@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from meshd.core import Publish
 from meshd.core.roster import Roster
-from meshd.placement.load_beacon import BEACON_GAP_MAX_NS
+from meshd.placement.load_beacon import BEACON_GAP_MAX_NS, BeaconPublisher
 from meshd.placement.node_loads import BID_AGE_MAX_NS, SUSPENDED_NS
 from protocols.job import Bid
 from protocols.record import Beacon
@@ -120,3 +120,26 @@ def test_a_bid_counts_until_the_next_beacon_or_its_maximum_age() -> None:
     harness.loads.on_beacon(D, IDLE, T0 + 2 * SECOND)
     assert waits(T0 + 2 * SECOND) == {B: 3 * SECOND, C: 0, D: 0}
     assert waits(T0 + SECOND + BID_AGE_MAX_NS) == {B: 0, C: 0, D: 0}
+
+
+def published_queues(publisher: BeaconPublisher, loads: list[Beacon]) -> list[int]:
+    """Report one load every 250 ms, and return the queue lengths that were published."""
+    times = range(T0, T0 + 10 * SECOND, 250 * MILLISECOND)
+    pairs = zip(loads, times, strict=False)
+    return [each.body.queued for load, at in pairs for each in publisher.update(load, at)]
+
+
+def test_a_queue_is_published_whenever_it_has_shrunk_by_a_quarter() -> None:
+    loads = [Beacon(1, 1, n, n * SECOND, 1.0, ("command",)) for n in range(32, -1, -1)]
+    assert published_queues(BeaconPublisher(), loads) == [32, 24, 18, 13, 9, 6, 4, 3, 2, 1, 0]
+    assert published_queues(BeaconPublisher(revision=2), loads) == list(range(32, -1, -1))
+
+
+def test_a_longer_queue_and_another_wait_or_speed_are_published_at_once() -> None:
+    loads = [
+        Beacon(1, 1, 32, 32 * SECOND, 1.0, ("command",)),
+        Beacon(1, 1, 33, 33 * SECOND, 1.0, ("command",)),
+        Beacon(1, 1, 32, 64 * SECOND, 1.0, ("command",)),
+        Beacon(1, 1, 31, 62 * SECOND, 0.5, ("command",)),
+    ]
+    assert published_queues(BeaconPublisher(), loads) == [32, 33, 32, 31]
