@@ -16,7 +16,8 @@ that revision did. Raise `REVISION` whenever the same events would lead to diffe
 - Revision 3 is release 0.3.0. It rewords the messages in notes and frames
   (`sim/released_wording.py`). A result includes the files that its program left in `out/`. A full
   sink evicts the results of jobs that have ended. Stopped services do not count towards the limit
-  on services. A node with few slots still takes one shard of each other operator.
+  on services. A node with few slots still takes one shard of each other operator. A queue that
+  shrinks slightly causes no beacon. A late neighbour does not keep a packet past its expiry.
 """
 
 REVISION = 3

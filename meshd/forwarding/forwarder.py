@@ -498,13 +498,11 @@ class Forwarder:
         if custody.sent_to == hop.node:
             tries = custody.tries + 1
             due_at = custody.due_at
-        late_ns = LATENESS_FACTOR * self._late.get(hop.node, 0)
-        timeout_ns = 2 * hop.hop_ns + max(ACK_MARGIN_NS * self._router.pace, late_ns) * tries
         self._custody.update(
             Custody(
                 packet=packet,
                 sent_to=hop.node,
-                wake_at=now + timeout_ns,
+                wake_at=self._retransmit_at(packet, hop, tries, now),
                 tries=tries,
                 busy_count=custody.busy_count,
                 due_at=due_at,
@@ -514,6 +512,18 @@ class Forwarder:
             haul = self._router.link_load.announce(packet.haul, hop.node, now)
             packet = msgspec.structs.replace(packet, haul=haul)
         return self._neighbours.send(hop.node, with_path(packet, hop.path) if hop.path else packet)
+
+    def _retransmit_at(self, packet: Packet, hop: NextHop, tries: int, now: Instant) -> Instant:
+        """Return the time until which to wait for the acknowledgement of a transmission.
+
+        The wait is longer for a neighbour that has been late, but not beyond the packet's expiry,
+        when its source must learn of the loss.
+        """
+        due_at = now + 2 * hop.hop_ns
+        patient_until = due_at + LATENESS_FACTOR * self._late.get(hop.node, 0) * tries
+        if self._revision >= 3:
+            patient_until = min(patient_until, packet.expires_at)
+        return max(due_at + ACK_MARGIN_NS * self._router.pace * tries, patient_until)
 
     def _hold_for_contact(self, custody: Custody, contact: Instant, now: Instant) -> list[Effect]:
         """Hold a packet until its next contact begins at time `contact`.

@@ -250,6 +250,16 @@ def test_a_slow_neighbour_gets_more_time() -> None:
     assert harness.wake()[0] < later + 5 * SECOND  # a new link resets the delay estimate
 
 
+def test_a_slow_neighbour_does_not_delay_the_report_that_a_packet_has_expired() -> None:
+    harness = ForwarderHarness(A, LINE)
+    harness.link(B)
+    harness.offer(C)
+    harness.get(B, Accepted(P, 1), T0 + 25 * SECOND)
+    harness.offer(C, lifetime_s=10, now=T0 + 26 * SECOND, id="next")
+    at, (lost,) = harness.wake()
+    assert (at, lost.code) == (T0 + 36 * SECOND, "expired")
+
+
 def test_when_every_path_is_dead_all_are_tried_again() -> None:
     harness = ForwarderHarness(A, LINE)
     harness.link(B)
