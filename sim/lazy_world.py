@@ -257,6 +257,7 @@ class LazyWorld(World):
                 self.links.establish(host, other)
         linked = self._linked_hosts(host)
         unlinked = [other for other in planned if other.index not in linked]
+        self._record_blocked_links(host, unlinked)
         # The node as a whole would review all its links for each presence, and may have hundreds.
         for presence in map(self._presence_of, (*linked.values(), *unlinked)):
             node.trust.handle(presence, local_time)
@@ -271,6 +272,14 @@ class LazyWorld(World):
         if unlinked or host.clock is not None:  # one review, to dial the peers that are missing
             effects += self._catch_up(host, AddressesChanged((host.address,)))
         return effects
+
+    def _record_blocked_links(self, host: Host, peers: list[Host]) -> None:
+        """Tell the invariants of the dials that would fail if a node's dormant peers were whole."""
+        if self.checker is None:
+            return
+        for other in peers:
+            if other.is_dormant and not self.medium.is_connected(host.index, other.index):
+                self.checker.on_link_blocked(host, other.id)
 
     def _linked_hosts(self, host: Host) -> dict[int, Host]:
         peers = (self.links.peer_of(host, link) for link in host.links.values())
@@ -357,6 +366,7 @@ class LazyWorld(World):
         for other in peers:
             if host.node is not None and other.id not in host.node.router.members:
                 self.deliver(host, self._presence_of(other))
+        self._record_blocked_links(host, peers)
         linked = self._linked_hosts(host)
         for other in peers:
             if other.is_dormant and other.id < host.id and other.index not in linked:

@@ -31,7 +31,7 @@ from protocols import LinkMessage
 from protocols.errors import ProtocolError
 from protocols.frame import LENGTH_BYTES
 from protocols.record import Verifier
-from protocols.types import SECOND, Instant, JobId, LinkId, PacketId
+from protocols.types import SECOND, Instant, JobId, LinkId, NodeId, PacketId
 from sim.engine.host import Host
 from sim.engine.medium import Link, LinkChannel, Transmission
 from sim.engine.simulator import Simulator
@@ -40,6 +40,7 @@ from sim.invariants.invariant import Invariant
 from sim.invariants.invariant import Violation as Violation
 from sim.invariants.invariant import require as require
 from sim.invariants.liveness import check_liveness
+from sim.invariants.membership import DetectorAccuracy
 from sim.invariants.packets import CustodyConservation, message_tag
 from sim.outcomes.recorder import OutcomeRecorder
 
@@ -167,6 +168,12 @@ class InvariantChecker:
         for invariant in self._invariants:
             if isinstance(invariant, CustodyConservation):
                 invariant.on_packet_swallowed(packet)
+
+    def on_link_blocked(self, host: Host, peer: NodeId) -> None:
+        """Record that a planned link has failed, although no node received an event for it."""
+        for invariant in self._invariants:
+            if isinstance(invariant, DetectorAccuracy):
+                invariant.on_link_failed(host.id, peer, self._now)
 
     def check_liveness(self, simulator: Simulator, recorder: OutcomeRecorder) -> None:
         """Check that the mesh has recovered from all faults, and raise `Violation` otherwise."""

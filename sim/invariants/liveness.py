@@ -11,11 +11,16 @@ from msgspec.structs import replace
 
 from meshd.contacts.plan import Contact
 from meshd.core import Started
+from meshd.forwarding.echo import PONG_PORT
+from meshd.forwarding.forwarder import REPORT_PORT
 from meshd.jobs.states import JobStatus, JobView
 from meshd.node import Node
+from meshd.routing.peer_lookups import LOOKUP_PORT
 from protocols.features import MODEL, STREAM_PORT
+from protocols.forward import Packet
 from protocols.record import Beacon, LinkState, Presence, Statement, kind_of
 from protocols.types import MICROSECOND, SECOND, Duration, Instant, NodeId, PacketId
+from protocols.zones import ZONE_PORT
 from sim.engine.host import Host
 from sim.engine.identity import modelled_verifier
 from sim.engine.modelled_shards import expected_outputs
@@ -36,6 +41,9 @@ NEWS_NS = 30 * SECOND
 News of an additional path is delayed by two seconds at every hop, and the longest line topology has
 eleven hops.
 """
+
+LATTICE_PORTS = (ZONE_PORT, LOOKUP_PORT, PONG_PORT, REPORT_PORT)
+"""The ports of a lattice's periodic roll calls and lookups, and of the answers to them."""
 
 
 def check_liveness(simulator: Simulator, recorder: OutcomeRecorder) -> None:
@@ -275,8 +283,9 @@ def _walk(simulator: Simulator, host: Host, to: NodeId, hops_max: int) -> None:
 def _check_drained(simulator: Simulator, host: Host) -> None:
     """Check that a node has no packets, letters, fetches, services, shards or pins left over."""
     node = _node(host)
-    # The streams of a served model never fall silent.
-    held = [each for each in node.forwarder.view() if each.packet.port != STREAM_PORT]
+    held = [
+        each for each in node.forwarder.view() if not _is_routine(host, each.packet, simulator.now)
+    ]
     require(not held, "no packet remains in custody", host.name, held[:1])
     letters = node.letters.outbox.view()
     require(not letters, "no letter is retried forever", host.name, letters[:1])
@@ -306,6 +315,14 @@ def _check_drained(simulator: Simulator, host: Host) -> None:
         counted = wants == rows.count(cid) or cid in host.model_blobs
         require(counted, "a blob's pin count matches its references", host.name, cid, wants)
     require(not node.scheduler.view().results_awaited, "no result is awaited forever", host.name)
+
+
+def _is_routine(host: Host, packet: Packet, now: Instant) -> bool:
+    """Return whether a packet belongs to traffic that never ends, and so may be on its way."""
+    if packet.port == STREAM_PORT:  # The streams of a served model never fall silent.
+        return True
+    is_current = now <= packet.expires_at + SLACK_NS
+    return host.config.lattice is not None and packet.port in LATTICE_PORTS and is_current
 
 
 def _delivered(simulator: Simulator, name: PacketId, letter: LetterOutcome) -> None:

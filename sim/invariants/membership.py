@@ -75,7 +75,7 @@ class DetectorAccuracy(Invariant):
             case LinkDown(link=link, code=code):
                 self._ended(host, link, code, local_time)
             case LinkFailed(node=node):
-                self._trouble[host.id] = self._trouble[node] = local_time
+                self.on_link_failed(host.id, node, local_time)
         if host.backlog is not None or host.clock is not None:
             self._trouble[host.id] = local_time
         for effect in effects:
@@ -87,7 +87,11 @@ class DetectorAccuracy(Invariant):
     def _ended(self, host: Host, link: LinkId, code: str, local_time: Instant) -> None:
         ended = self._ends[host.id].pop(link, None)
         if ended is not None and code not in PLANNED:
-            self._trouble[host.id] = self._trouble[ended[0]] = local_time
+            self.on_link_failed(host.id, ended[0], local_time)
+
+    def on_link_failed(self, node: NodeId, peer: NodeId, at: Instant) -> None:
+        """Record a failure that may justify declaring either end of a link dead."""
+        self._trouble[node] = self._trouble[peer] = at
 
     def on_killed(self, host: Host) -> None:
         self._down.add(host.id)

@@ -308,3 +308,15 @@ def test_a_blob_is_asked_for_again_as_soon_as_a_partition_has_healed():
 def test_a_blob_that_is_claimed_again_during_a_commit_stays():
     """Guard against a release, held back by a commit, that removes a blob in renewed use."""
     assert run_seed(309).violated == ""
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "seed",
+    [
+        pytest.param(485, id="a node becomes whole during a partition"),
+        pytest.param(581, id="a roll call is on its way at the end"),
+    ],
+)
+def test_no_invariant_fails_when(seed):
+    assert run_seed(seed).violated == ""
