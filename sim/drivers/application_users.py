@@ -98,7 +98,7 @@ class ApplicationUsers:
         invariants.check_recovered(streams, requests, self.recovered_at)
         for name, model in self._models.items():
             controllers = self.controllers_of(name)
-            invariants.check_controllers(name, controllers, is_stopped=model.is_stopped)
+            invariants.check_controllers(self.world, name, controllers, is_stopped=model.is_stopped)
 
     # --- streams --------------------------------------------------------------------------------
 

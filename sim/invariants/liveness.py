@@ -131,6 +131,22 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
     return graph
 
 
+def settled_links(simulator: Simulator, age_ns: Duration) -> nx.DiGraph:
+    """Return the graph of the cables, and of the links whose contact is older than `age_ns`."""
+    graph = _links(simulator, [host for host in simulator.hosts.values() if host.node is not None])
+    for here, there in list(graph.edges):
+        contact = _contact(simulator, simulator.hosts[here], simulator.hosts[there])
+        if contact is not None and simulator.now - contact.begin <= age_ns:
+            graph.remove_edge(here, there)
+    return graph
+
+
+def are_connected(simulator: Simulator, graph: nx.DiGraph, one: str, other: str) -> bool:
+    """Return whether a graph has a path between two nodes on which no station has to relay."""
+    relays = graph.subgraph(graph.nodes - (_stations(simulator) - {one, other}))
+    return bool(nx.has_path(relays, one, other))
+
+
 def _contact(simulator: Simulator, host: Host, other: Host) -> Contact | None:
     """Return the planned contact between two hosts that is open now, or None."""
     plan = simulator.plan

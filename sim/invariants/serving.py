@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import combinations
 
 from protocols.types import SECOND, Instant
+from sim.engine.simulator import Simulator
 from sim.invariants.invariant import require
+from sim.invariants.liveness import are_connected, settled_links
 from sim.outcomes.outcome import RequestOutcome, StreamOutcome
 
 RECOVERY_NS = 45 * SECOND
@@ -13,6 +16,9 @@ RECOVERY_NS = 45 * SECOND
 
 It covers a controller's 30 s exclusion of a node, a stream's 8 s of backoff and a model's loading.
 """
+
+REUNION_NS = 10 * SECOND
+"""Time within which two controllers that can reach each other again must agree on one of them."""
 
 
 def check_bytes(stream: StreamOutcome, sent: bytes, offset: int, data: bytes) -> None:
@@ -51,9 +57,17 @@ def check_recovered(
         require(not is_late or request.sent_at > recovered_at, "every request is answered", request)
 
 
-def check_controllers(model: str, controllers: Sequence[str], *, is_stopped: bool) -> None:
-    """Check which nodes control a model after the mesh has recovered."""
+def check_controllers(
+    simulator: Simulator, model: str, controllers: Sequence[str], *, is_stopped: bool
+) -> None:
+    """Check which nodes control a model after the mesh has recovered.
+
+    Nodes that a gap between contacts separates, or has just separated, may each be a controller.
+    """
     if is_stopped:
         require(not controllers, "a stopped model stays stopped", model, controllers)
-    else:
-        require(len(controllers) == 1, "a served model has one controller", model, controllers)
+        return
+    links = settled_links(simulator, REUNION_NS)
+    has_rivals = any(are_connected(simulator, links, *two) for two in combinations(controllers, 2))
+    is_one = bool(controllers) and not has_rivals
+    require(is_one, "a served model has one controller", model, controllers)
