@@ -14,6 +14,7 @@ from tests.mutants.hunt import MUTANTS, hunt
 @pytest.mark.long
 def test_planted_bugs_are_caught():
     assert CAUGHT_AT.keys() == MUTANTS.keys()
+    assert max(CAUGHT_AT.values()) < 200, "the manual promises a catch within 200 seeds"
     with ProcessPoolExecutor(2, multiprocessing.get_context("spawn")) as pool:
         hunts = [pool.submit(hunt, name, [seed]) for name, seed in CAUGHT_AT.items()]
         survivors = [catch.mutant for catch in (h.result() for h in hunts) if catch.seed is None]
