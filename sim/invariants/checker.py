@@ -7,7 +7,7 @@ every failure carries an error code.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 
 import protocols
 from meshd.core import (
@@ -82,7 +82,14 @@ class InvariantChecker:
         self._invariants: list[Invariant] = [
             invariant(self.reached, verifier) for invariant in INVARIANTS
         ]
+        self._after_event = self._hooks("after_event")
+        self._on_effect = self._hooks("on_effect")
         self.checks = 0
+
+    def _hooks(self, name: str) -> list[Callable[..., None]]:
+        """Return the named method of each invariant that overrides it."""
+        hooks = (getattr(invariant, name) for invariant in self._invariants)
+        return [hook for hook in hooks if hook.__func__ is not getattr(Invariant, name)]
 
     # --- events ---------------------------------------------------------------------------------
 
@@ -128,8 +135,8 @@ class InvariantChecker:
         returned.
         """
         local_time = self._now if host.clock is None else host.clock.last_reading
-        for invariant in self._invariants:
-            invariant.after_event(host, event, self._message, effects, local_time)
+        for check in self._after_event:
+            check(host, event, self._message, effects, local_time)
         self.checks += len(self._invariants) + 1
 
     def on_frame_sent(self, link: Link, side: int, size: int, ride: Transmission) -> None:
@@ -184,8 +191,8 @@ class InvariantChecker:
 
     def on_effect(self, host: Host, effect: Effect) -> None:
         """Check an effect as the simulator executes it, and pass it to all invariants."""
-        for invariant in self._invariants:
-            invariant.on_effect(host, effect)
+        for check in self._on_effect:
+            check(host, effect)
         self.checks += len(self._invariants)
         match effect:
             case CloseLink(link=link, code=code):

@@ -142,11 +142,11 @@ class LeaseSafety(Invariant):
         local_time: Instant,
     ) -> None:
         assert host.node is not None
-        view = host.node.scheduler.view()
-        self.reached["nodes were asked when they could start"] += view.auctions
-        for lease in view.held:
+        coordinator = host.node.scheduler.coordinator
+        self.reached["nodes were asked when they could start"] += coordinator.broker.auctions
+        for lease in host.node.scheduler.runner.held:
             self._taken.add((host.id, lease))
-        jobs = view.jobs
+        jobs = coordinator.store.jobs
         for key in [key for key in self._shards if key[0] == host.index and key[1] not in jobs]:
             del self._shards[key], self._status[key], self._sinks[key]  # the job has a new leader
         for name, job in jobs.items():
@@ -315,16 +315,16 @@ class StageInputs(Invariant):
         if isinstance(event, ShardFinished) and event.output is not None:
             self._made[host.id, event.run] = event.output
         # Adopted shards are already running, so their inputs need not exist any more.
-        view = host.node.scheduler.view()
+        jobs = host.node.scheduler.coordinator.store.jobs
         adopted = [e for e in effects if isinstance(e, ReportJob) and e.what == "adopted"]
         for report in adopted:
-            job = view.jobs[report.job]
+            job = jobs[report.job]
             assert report.shard is not None
             self._due[host.id, (job.name, report.shard, job.shards[report.shard].epoch)] = [()]
-        for job in view.jobs.values():
+        for job in jobs.values():
             if job.staged and job.split is None:
                 self._offered(host, job)
-        for lease, holding in view.held.items():
+        for lease, holding in host.node.scheduler.runner.held.items():
             self._runs[host.id, lease] = holding.run
             due = self._due.get((holding.scheduler, lease))
             waits = holding.offer.waits_ns is not None
