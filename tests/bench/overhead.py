@@ -23,7 +23,7 @@ BUSY_S = 10
 """Duration of each series of pings."""
 
 RUNS = 3
-"""Number of runs of `small_jobs.py`, of which the median is reported."""
+"""Number of runs of each script, of which the median is reported."""
 
 SPIN = """(module (memory (export "memory") 1) (func (export "_start") (local $left i64)
   (local.set $left (i64.const 1000000000000))
@@ -55,13 +55,19 @@ def busy_ms(mesh_line: Line, mesh: Mesh, module: Path) -> tuple[float, float]:
     return idle, busy
 
 
+def medians_of(script: str) -> dict[str, float]:
+    """Run a script of this folder several times, and return the median of each of its results."""
+    runs = [in_a_process(script) for _ in range(RUNS)]
+    return {key: statistics.median(run[key] for run in runs) for key in runs[0]}
+
+
 def show(console: Console) -> None:
     """Print the costs of tiny jobs, and ping times under load."""
-    runs = [in_a_process("small_jobs") for _ in range(RUNS)]
-    medians = {key: statistics.median(run[key] for run in runs) for key in runs[0]}
-    table = Table("measurement", "median", box=None)
-    for key, value in medians.items():
-        table.add_row(key, f"{value:,.1f}")
+    ours = medians_of("small_jobs")
+    dask = medians_of("small_dask_jobs")
+    table = Table("measurement", "meshd", "Dask", box=None)
+    for key, value in ours.items():
+        table.add_row(key, f"{value:,.1f}", f"{dask[key]:,.1f}" if key in dask else "")
     console.print(table)
     with tempfile.TemporaryDirectory() as text, line(Path(text), DAEMONS, "--slots=1") as daemons:
         (module := Path(text, "spin.wasm")).write_bytes(wat2wasm(SPIN))

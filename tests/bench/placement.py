@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import heapq
 from collections.abc import Callable
+from functools import cache, partial
 from random import Random
 
-from meshd.contacts import build_plan, policy_for
+import networkx
+
+from meshd.contacts import ContactPlan, build_plan, policy_for
 from meshd.core import PlanLoaded, StatementAccepted
 from meshd.placement.broker import ResourceBroker
 from meshd.placement.constraints import PlacementConstraints
@@ -18,6 +22,7 @@ from protocols.jobspec import JobSpec, ShardSpec
 from protocols.record import Beacon, Power, Presence
 from protocols.types import MINUTE, SECOND, Cid, JobId, NodeId
 from tests.bench.measure import Row, median_s
+from tests.bench.routes import edges
 
 AT = parse_time("2026-01-01T12:00:00Z")
 """Time at which the contact plan starts and the decisions are made."""
@@ -35,12 +40,41 @@ def rows() -> list[Row]:
     for shards in (1, 8):
         decide, decide_with_input, decide_a_second_later = _decisions(shards)
         size = "1 shard" if shards == 1 else f"{shards} shards"
+        rank, search_and_rank = _baselines(shards)
+        plain = "ranking by delay and wait", median_s(rank)
         results += [
-            Row(size, median_s(decide)),
-            Row(f"{size}, with 100 MB of input to fetch", median_s(decide_with_input)),
-            Row(f"{size}, with routes to recompute", median_s(decide_a_second_later)),
+            Row(size, median_s(decide), *plain),
+            Row(f"{size}, with 100 MB of input to fetch", median_s(decide_with_input), *plain),
+            Row(
+                f"{size}, with routes to recompute",
+                median_s(decide_a_second_later),
+                "networkx, then that ranking",
+                median_s(search_and_rank),
+            ),
         ]
     return results
+
+
+@cache
+def _plan() -> ContactPlan:
+    sky = sky_from_preset("starlink-1")
+    return build_plan(sky, policy_for(sky), AT, AT + 5 * MINUTE)
+
+
+def _baselines(shards: int) -> tuple[Callable[[], object], Callable[[], object]]:
+    """Return two functions that rank all satellites in plain Python, the second after a search.
+
+    They ignore batteries, inputs, constraints and the competition between a job's shards.
+    """
+    graph = networkx.Graph()
+    graph.add_weighted_edges_from(zip(*edges(_plan()), strict=True))
+    waits = {site: site % 7 * SECOND for site in graph}
+    search = partial(networkx.single_source_dijkstra_path_length, graph, 0)
+
+    def rank(delays: dict[int, float]) -> list[int]:
+        return heapq.nsmallest(4 * shards, delays, lambda site: 2 * delays[site] + waits[site])
+
+    return partial(rank, search()), lambda: rank(search())
 
 
 def _decisions(
@@ -51,8 +85,7 @@ def _decisions(
     The first is the plain case, the second gives each shard a large input, and the third advances
     the clock by a second, so that routes must be recomputed.
     """
-    sky = sky_from_preset("starlink-1")
-    plan = build_plan(sky, policy_for(sky), AT, AT + 5 * MINUTE)
+    plan = _plan()
     nodes = [NodeId(f"node-{site:04}") for site in range(plan.n_sites)]
     router = PlanRouter(nodes[0])
     router.handle(PlanLoaded(plan), AT)

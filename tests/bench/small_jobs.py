@@ -13,6 +13,7 @@ import tempfile
 import time
 from collections.abc import Callable
 from pathlib import Path
+from typing import TypeAlias
 
 import psutil
 from wasmtime import wat2wasm
@@ -33,6 +34,9 @@ ECHO = """(module
     (drop (call $args (i32.const 16) (i32.const 64)))
     (drop (call $write (i32.const 1) (i32.const 0) (i32.const 1) (i32.const 8)))))"""
 """A WebAssembly program that outputs eight bytes of its argument, so that all outputs differ."""
+
+Cost: TypeAlias = tuple[float, float, float]
+"""The median wall time, the first process's mean CPU time and that of all, in milliseconds."""
 
 
 class Star:
@@ -85,34 +89,23 @@ class Star:
         outputs = self.mesh.run(job)
         assert list(map(int, outputs)) == list(range(*span))
 
-    def measure(self, work: Callable[[], object], times: int) -> tuple[float, float, float]:
-        """Call `work` repeatedly, and return the cost of one call in milliseconds.
 
-        Returns:
-            The median wall time, the mean CPU time of the first daemon, and the mean CPU time of
-                all daemons together.
-        """
-        before = [sum(each.cpu_times()[:2]) for each in self.daemons]
-        took = []
-        for _ in range(times):
-            began = time.perf_counter()
-            work()
-            took.append(time.perf_counter() - began)
-        used = [
-            sum(each.cpu_times()[:2]) - was for each, was in zip(self.daemons, before, strict=True)
-        ]
-        return 1e3 * statistics.median(took), 1e3 * used[0] / times, 1e3 * sum(used) / times
+def measure(processes: list[psutil.Process], work: Callable[[], object], times: int) -> Cost:
+    """Call `work` repeatedly, and return the cost of one call."""
+    before = [sum(each.cpu_times()[:2]) for each in processes]
+    took = []
+    for _ in range(times):
+        began = time.perf_counter()
+        work()
+        took.append(time.perf_counter() - began)
+    used = [sum(each.cpu_times()[:2]) - was for each, was in zip(processes, before, strict=True)]
+    return 1e3 * statistics.median(took), 1e3 * used[0] / times, 1e3 * sum(used) / times
 
 
-def figures(star: Star) -> dict[str, float]:
-    """Run all measurements, and return the results keyed by their labels in the table."""
-    start_s = star.grow(3)
-    resident = star.daemons[1].memory_info().rss / 1e6
-    lone = star.measure(lambda: star.run(1, "n1"), LONE_JOBS)
-    three = star.measure(lambda: star.run(SHARDS), 1)
-    command = star.measure(lambda: star.command(0, "status"), 5)
-    star.grow(9)
-    nine = star.measure(lambda: star.run(SHARDS), 1)
+def table_of(
+    lone: Cost, three: Cost, nine: Cost, size_mb: float, start_s: float
+) -> dict[str, float]:
+    """Return the results of the measurements, keyed by their labels in the table."""
     return {
         "one-shard job on a neighbour, submission to result (ms)": lone[0],
         "CPU time of that job, total of 3 daemons (ms)": lone[2],
@@ -120,10 +113,22 @@ def figures(star: Star) -> dict[str, float]:
         "1,000 shards on 9 daemons, submission to results (ms)": nine[0],
         "CPU time per shard, coordinator of 9 daemons (ms)": nine[1] / SHARDS,
         "CPU time per shard, total of 9 daemons (ms)": nine[2] / SHARDS,
-        "resident memory of a daemon without a constellation (MB)": resident,
+        "resident memory of a daemon without a constellation (MB)": size_mb,
         "start-up time of that daemon (s)": start_s,
-        "run time of meshd status (ms)": command[0],
     }
+
+
+def figures(star: Star) -> dict[str, float]:
+    """Run all measurements, and return the results keyed by their labels in the table."""
+    start_s = star.grow(3)
+    size_mb = star.daemons[1].memory_info().rss / 1e6
+    lone = measure(star.daemons, lambda: star.run(1, "n1"), LONE_JOBS)
+    three = measure(star.daemons, lambda: star.run(SHARDS), 1)
+    command = measure(star.daemons, lambda: star.command(0, "status"), 5)
+    star.grow(9)
+    nine = measure(star.daemons, lambda: star.run(SHARDS), 1)
+    results = table_of(lone, three, nine, size_mb, start_s)
+    return results | {"run time of meshd status (ms)": command[0]}
 
 
 if __name__ == "__main__":
