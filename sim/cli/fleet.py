@@ -10,9 +10,10 @@ import typer
 from meshd.adapters.terminal import print_line, print_status, working
 from meshd.adapters.user_files import read_user_settings
 from meshd.cli.output import print_definitions, split_names
+from meshd.sky.presets import shell_warnings
 from protocols.errors import InputError
 from sim.cli.options import JsonOption
-from sim.cli.output import EXIT_UNMET, fail
+from sim.cli.output import EXIT_UNMET, fail, print_warnings
 from sim.cli.studies import NoOut, StudyCommand, studying
 from sim.invariants.checker import Violation
 from sim.report.atomic import check_writable, drafts_folder
@@ -139,6 +140,7 @@ def _findings(
     from sim.research.fleet.shells import StudiedFleet
 
     studied = StudiedFleet.from_name(constellation)
+    print_warnings(shell_warnings(studied.shells))
     if command.folder:
         check_writable(drafts_folder(command.folder))
     chapters = []

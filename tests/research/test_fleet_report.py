@@ -94,6 +94,11 @@ def test_a_mistake_in_the_command_is_refused(
     assert not Path("runs").exists()
 
 
+def test_exchanged_planes_and_slots_cause_a_warning():
+    words = ["fleet", "D:550:53:1584/22/1", "--only", "heat", "--no-out"]
+    assert "starlink-1 is 72 planes of 22" in CliRunner().invoke(app, words).stderr
+
+
 def test_a_file_of_assumptions_changes_the_answer(meshsim: Callable[..., Any]):
     shown = CliRunner().invoke(app, ["fleet", "--show-assumptions"]).stdout
     Path("mine.toml").write_text(shown.replace("area_m2 = 220", "area_m2 = 600"), encoding="utf-8")
