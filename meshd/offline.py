@@ -19,7 +19,7 @@ from meshd.adapters.atomic_file import write_atomically
 from meshd.adapters.clock import MissionClock
 from meshd.adapters.compiler import compile_kernels, compile_lattice_kernels
 from meshd.adapters.sky_files import check_memory, fits_memory, load_sky, load_stations
-from meshd.adapters.terminal import print_status, print_warning, working
+from meshd.adapters.terminal import print_notice, print_warning, working
 from meshd.adapters.user_files import expand_station_files, read_user_text, with_user_functions
 from meshd.contacts import ContactPlan, LinkPolicy, build_plan, policy_with, rules_of
 from meshd.contacts.explain import LinkGeometry
@@ -90,7 +90,7 @@ class OfflineSource:
         if sum(map(bool, (self.constellation, self.catalog, self.plan))) != 1:
             raise InputError("usage", "give one of --constellation, --catalog and --plan")
         if not self.constellation:
-            compile_kernels(_report)
+            compile_kernels(print_notice)
         now = MissionClock().now()
         rules = rules_of(self.link or ())
         if self.plan:
@@ -109,7 +109,7 @@ class OfflineSource:
         if not allow_lattice:
             check_plannable(policy)
         if self.constellation and policy.isl != "lattice":
-            compile_kernels(_report)
+            compile_kernels(print_notice)
             now = MissionClock().now()  # Compiling may have taken minutes.
         return OfflineContext(names, first_instant(sky, now), replace(loaded, sky=sky), policy)
 
@@ -121,13 +121,9 @@ class OfflineSource:
             return load_sky(self.catalog or (), rules=rules)
 
 
-def _report(line: str) -> None:
-    print_status(f"meshd: {line}")
-
-
 def _lattice(sky: Sky, policy: LinkPolicy) -> Lattice:
     """Build a lattice, and compile its kernels with a message if this is their first use."""
-    compile_lattice_kernels(_report)
+    compile_lattice_kernels(print_notice)
     return Lattice.from_sky(sky, policy)
 
 

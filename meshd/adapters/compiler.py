@@ -13,7 +13,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
 from meshd.adapters.processes import usable_cores
-from meshd.adapters.terminal import print_status
+from meshd.adapters.terminal import print_notice
 from meshd.kernels import all_kernels
 from meshd.kernels.cache import cache_folder, cache_roots, cached_kernels, is_warm, mark_warm
 from meshd.lattice.kernels import KERNELS, PACKAGE
@@ -131,16 +131,12 @@ def _progress(report: Callable[[str], None], *, compiles_all: bool = True) -> It
         watcher.join()
 
 
-def _write(line: str) -> None:
-    print_status(f"meshd: {line}")
-
-
 if __name__ == "__main__":
     if sys.argv[1:] not in ([], ["--lattice"]):
         sys.exit("usage: python -m meshd.adapters.compiler [--lattice]")
     try:
-        compile_kernels(_write)
+        compile_kernels(print_notice)
         if sys.argv[1:]:
-            compile_lattice_kernels(_write)
+            compile_lattice_kernels(print_notice)
     except KeyboardInterrupt:
         sys.exit(130)

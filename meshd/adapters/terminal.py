@@ -218,5 +218,11 @@ def full_screen() -> Iterator[Callable[[list[str], float], str]]:
         signal.signal(signal.SIGTERM, handler)
 
 
+def print_notice(line: str) -> None:
+    """Print a line on stderr after the name of the running command, `meshd` or `meshsim`."""
+    program = "meshsim" if sys.argv[0].endswith("meshsim") else "meshd"
+    print_status(f"{program}: {line}")
+
+
 def print_warning(line: str) -> None:
-    print_status(f"meshd: warning: {line}")
+    print_notice(f"warning: {line}")

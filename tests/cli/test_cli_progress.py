@@ -83,3 +83,10 @@ def test_no_job_progress_in_a_pipe_or_with_json(
     monkeypatch.setattr(job, "live_progress", lambda _: pytest.fail("progress is shown"))
     with job._job_progress(silent=silent) as update:
         update(STATE)
+
+
+@pytest.mark.parametrize("program", ["meshd", "meshsim"])
+def test_a_warning_names_the_running_command(program, monkeypatch, capsys) -> None:
+    monkeypatch.setattr("sys.argv", [f"/opt/bin/{program}", "route"])
+    terminal.print_warning("a row was left out")
+    assert capsys.readouterr().err == f"{program}: warning: a row was left out\n"
