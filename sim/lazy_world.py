@@ -174,6 +174,7 @@ class LazyWorld(World):
         work = work_at(self._spec, name, self._work[self.lattice.is_station(site)])
         host = self._by_site[site] = self.add(name, name, work, self._speed)
         host.config = replace(host.config, roll_calls=False)
+        host.waived.add("neighbourhood")  # Dormant satellites do not gossip.
         self._sites.append(site)
         self.medium.set_site(host.index, site)
         host.is_dormant = bool(self.fleet.alive[site])
@@ -211,10 +212,10 @@ class LazyWorld(World):
                 self._relayed_at[host.index] = self.now
             elif host.index in self._relayed_at:
                 self._relayed_at[host.index] = self.now
-            if event.link not in host.links:
-                return
-            if _may_coordinate(host, event.frame):
+            if event.link in host.links and _may_coordinate(host, event.frame):
                 self._introduce_neighbourhood(host)
+            if event.link not in host.links:  # Waking up or meeting others may have closed it.
+                return
         if host.is_dormant:
             self.links.answer(host, event)
         else:

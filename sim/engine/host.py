@@ -298,7 +298,8 @@ class Host:
     waived: set[str] = field(default_factory=set)
     """Guarantees that the invariants no longer check on this host because a fault broke them.
 
-    The possible entries are "sequence", "jobs", "results", "custody", "disk" and "links".
+    The possible entries are "sequence", "jobs", "results", "custody", "disk", "links", "presence"
+    and "neighbourhood".
     """
     model_blobs: set[Cid] = field(default_factory=set)
     """The blobs of served models, which the daemon's applications pin instead of the node."""

@@ -112,19 +112,24 @@ class DetectorAccuracy(Invariant):
         require(
             lately, "no node is declared dead because of a planned contact gap", host.name, node
         )
-        reachable = node in self._reachable_from(host.id, local_time)
+        reachable = node in self._reachable_from(host, local_time)
         require(not reachable, "no reachable node is declared dead", host.name, node)
 
-    def _reachable_from(self, node: NodeId, local_time: Instant) -> set[NodeId]:
-        """Return the nodes reachable from `node` over links that have been up for over `OLD_NS`."""
-        found = {node}
-        edge = [node]
+    def _reachable_from(self, host: Host, local_time: Instant) -> set[NodeId]:
+        """Return the nodes reachable from a host over links that have been up for over `OLD_NS`.
+
+        If the simulation hides a part of the host's neighbourhood from it, that part is left out.
+        """
+        assert host.node is not None
+        known = host.node.router.members if "neighbourhood" in host.waived else self._ends
+        found = {host.id}
+        edge = [host.id]
         while edge:
             here = edge.pop()
             for link, (there, since) in self._ends.get(here, {}).items():
                 other = self._ends.get(there, {}).get(link)
                 old = other is not None and local_time - max(since, other[1]) > OLD_NS
-                if old and there not in found:
+                if old and there in known and there not in found:
                     found.add(there)
                     edge += [] if there in self._stations else [there]
         return found

@@ -317,6 +317,7 @@ def test_a_blob_that_is_claimed_again_during_a_commit_stays():
         pytest.param(485, id="a node becomes whole during a partition"),
         pytest.param(581, id="a roll call is on its way at the end"),
         pytest.param(668, id="a standby is between two contacts at the end"),
+        pytest.param(1205, id="a node closes a link while it meets its neighbourhood"),
     ],
 )
 def test_no_invariant_fails_when(seed):
