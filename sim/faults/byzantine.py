@@ -111,6 +111,7 @@ class Liar:
         """Build a record whose address differs for each neighbour, under one sequence number."""
         body = Presence(host.name, host.config.site, (f"/sim/{host.name}/{number}",))
         sequence = _last_sequence(host) + SEQUENCE_LEAD
+        host.waived.add("presence")
         return Records((self._record(host.id, sequence, body, by=host),))
 
     def _poisoned(self, host: Host, number: int) -> Records:
@@ -119,7 +120,7 @@ class Liar:
         # Keep the true site: a false one would cost the node all contacts until the record expires.
         nowhere = Presence(host.name, host.config.site, ("", "x" * 1_000, "/ip4/0.0.0.0/tcp/0"))
         # After a restart the node believes its own false record and expects these links to exist.
-        host.waived.add("links")
+        host.waived.update(("links", "presence"))
         near = LinkState(tuple(StandingLink(tag_of(node), 0) for node in self._others(host)), ())
         return Records(
             (

@@ -202,8 +202,10 @@ def _members(hosts: list[Host], lately: Instant) -> None:
                 known is not None, "every node knows all reachable nodes", host.name, other.name
             )
             assert known is not None
-            own = _node(other).router.members[other.id].presence.features
-            models = tuple(feature for feature in own if feature.startswith(MODEL))
+            own = _node(other).router.members[other.id]
+            # A model's controller changes with every gap between contacts.
+            listed = (own if own.issued_at < lately else known).presence.features
+            models = tuple(feature for feature in listed if feature.startswith(MODEL))
             features = other.presence.features + models
             same = known.presence == replace(other.presence, features=features)
             require(
@@ -236,7 +238,7 @@ def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph) -> None:
             other = simulator.host(near)
             known = router.members.get(other.id)
             # No digest in a lattice shows a liar the false presence that it has signed itself.
-            is_liar = "links" in other.waived
+            is_liar = "presence" in other.waived
             is_known = known is not None and (is_liar or known.presence == other.presence)
             require(is_known, "every node knows its neighbourhood", name, near)
             way = router.predict(host.id, other.id, simulator.now)
