@@ -28,6 +28,7 @@ from meshd.core import (
     ReportJob,
 )
 from meshd.core.refusals import refusal
+from meshd.core.revision import REVISION
 from meshd.jobs.job import ActiveJob
 from meshd.jobs.replicated_rows import (
     JOB_KEY,
@@ -158,8 +159,11 @@ ReplicationEvent: TypeAlias = (
 class JobReplicator:
     """Runs this node's Raft member for every job that it replicates, as leader or follower."""
 
-    def __init__(self, me: NodeId, router: Router, loads: LoadTable) -> None:
+    def __init__(
+        self, me: NodeId, router: Router, loads: LoadTable, revision: int = REVISION
+    ) -> None:
         self._me = me
+        self._revision = revision
         self._router = router
         self._loads = loads
         self._ids = PacketIds(me, "g")
@@ -339,6 +343,10 @@ class JobReplicator:
             if is_new:
                 del self.replicas[name], self.live[name]
                 return effects
+        if is_new and self._revision >= 3 and name in self._alone:
+            # This node was restored from a backup that is older than the job's group.
+            del self._alone[name]
+            self._events.append(LostLeadership(name))
         return [*effects, *self._after(name, replica, output, now)]
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:

@@ -126,7 +126,7 @@ class Scheduler:
         self._receipts = receipts
         self._health = router.local_health
         self.loads = LoadTable(me, router, policy.kinds)
-        self.replicator = JobReplicator(me, router, self.loads)
+        self.replicator = JobReplicator(me, router, self.loads, revision)
         self.coordinator = JobCoordinator(
             me, router, self.loads, rng, self.replicator, revision, zones, placement
         )

@@ -322,3 +322,9 @@ def test_a_blob_that_is_claimed_again_during_a_commit_stays():
 )
 def test_no_invariant_fails_when(seed):
     assert run_seed(seed).violated == ""
+
+
+@pytest.mark.long
+def test_a_coordinator_that_is_restored_from_a_backup_joins_its_jobs_group():
+    """Guard against it founding a second group, which replaces its replica of the first."""
+    assert run_seed(1843).violated == ""
