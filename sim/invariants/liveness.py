@@ -13,6 +13,7 @@ from meshd.contacts.plan import Contact
 from meshd.core import Started
 from meshd.forwarding.echo import PONG_PORT
 from meshd.forwarding.forwarder import REPORT_PORT
+from meshd.jobs.replicator import GUARD_PORT
 from meshd.jobs.states import JobStatus, JobView
 from meshd.node import Node
 from meshd.routing.peer_lookups import LOOKUP_PORT
@@ -301,9 +302,7 @@ def _walk(simulator: Simulator, host: Host, to: NodeId, hops_max: int) -> None:
 def _check_drained(simulator: Simulator, host: Host) -> None:
     """Check that a node has no packets, letters, fetches, services, shards or pins left over."""
     node = _node(host)
-    held = [
-        each for each in node.forwarder.view() if not _is_routine(host, each.packet, simulator.now)
-    ]
+    held = [each for each in node.forwarder.view() if not _is_routine(simulator, host, each.packet)]
     require(not held, "no packet remains in custody", host.name, held[:1])
     letters = node.letters.outbox.view()
     require(not letters, "no letter is retried forever", host.name, letters[:1])
@@ -335,12 +334,15 @@ def _check_drained(simulator: Simulator, host: Host) -> None:
     require(not node.scheduler.view().results_awaited, "no result is awaited forever", host.name)
 
 
-def _is_routine(host: Host, packet: Packet, now: Instant) -> bool:
+def _is_routine(simulator: Simulator, host: Host, packet: Packet) -> bool:
     """Return whether a packet belongs to traffic that never ends, and so may be on its way."""
     if packet.port == STREAM_PORT:  # The streams of a served model never fall silent.
         return True
-    is_current = now <= packet.expires_at + SLACK_NS
-    return host.config.lattice is not None and packet.port in LATTICE_PORTS and is_current
+    if simulator.now > packet.expires_at + SLACK_NS:
+        return False
+    if packet.port == GUARD_PORT:  # Guardians keep looking for a leader that has forgotten a job.
+        return any("jobs" in one.waived for one in simulator.hosts.values())
+    return host.config.lattice is not None and packet.port in LATTICE_PORTS
 
 
 def _delivered(simulator: Simulator, name: PacketId, letter: LetterOutcome) -> None:
