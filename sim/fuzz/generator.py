@@ -65,8 +65,7 @@ class GeneratedScenario:
 def generate_scenario(seed: int) -> GeneratedScenario:
     """Generate the random scenario of a seed. The same seed always gives the same scenario."""
     rng = random_stream(seed, "swarm")
-    lasts_s = FAULTS_END_S + RECOVERY_S
-    mesh = _mesh(seed, rng, lasts_s)
+    mesh = _mesh(seed, rng, FAULTS_END_S + RECOVERY_S)
     scope = FaultScope(mesh.members, mesh.edges, FAULTS_BEGIN_S, FAULTS_END_S - 1)
     faults, timeline = _faults(rng, scope)
     operators_rng = random_stream(seed, "operators")
@@ -79,12 +78,13 @@ def generate_scenario(seed: int) -> GeneratedScenario:
     if craft != "none":
         timeline += _overruns(random_stream(seed, "overruns"), scope)
         faults["slow node"] += 1
+    recovery_s = _recovery_s(mesh, timeline)
     scenario = Scenario(
         name=f"swarm-{seed}",
         question="Does every invariant hold, whatever fails?",
         method=f"A {mesh.shape} of {len(mesh.members)}; {_listed(faults)}.",
-        expectation=f"No invariant breaks. {RECOVERY_S} s after the last fault all is well.",
-        duration=f"{lasts_s}s",
+        expectation=f"No invariant breaks. {recovery_s} s after the last fault all is well.",
+        duration=f"{FAULTS_END_S + recovery_s}s",
         contact_light=f"{rng.choice((2, 5, 15))}ms",
         link=_link_rules(rng, mesh),
         node=NodeRules(
@@ -106,11 +106,22 @@ def generate_scenario(seed: int) -> GeneratedScenario:
         )
         + _tiny_jobs(random_stream(seed, "bundles"), mesh, timeline),
         timeline=(*timeline, *application_actions(seed, scope)),
-        liveness=Liveness(f"{FAULTS_END_S}s", f"{RECOVERY_S}s"),
-        sample_every=f"{lasts_s}s",
+        liveness=Liveness(f"{FAULTS_END_S}s", f"{recovery_s}s"),
+        sample_every=f"{FAULTS_END_S + recovery_s}s",
         **mesh.fields,
     )
     return GeneratedScenario(seed, scenario, mesh.shape, faults)
+
+
+def _recovery_s(mesh: RandomTopology, timeline: list[Action]) -> int:
+    """Return the time that a mesh has to recover, and to finish its work.
+
+    It is doubled for a long service in a mesh with contact gaps, since any turn may meet a gap.
+    """
+    services = (action for action in timeline if isinstance(action, Serve))
+    longest_ns = max((each.turns * parse_duration(each.every) for each in services), default=0)
+    is_long = longest_ns > RECOVERY_S * SECOND // 3
+    return 2 * RECOVERY_S if is_long and mesh.fields.get("contacts") else RECOVERY_S
 
 
 def _mesh(seed: int, rng: Random, lasts_s: int) -> RandomTopology:
