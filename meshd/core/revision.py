@@ -18,7 +18,8 @@ that revision did. Raise `REVISION` whenever the same events would lead to diffe
   sink evicts the results of jobs that have ended. Stopped services do not count towards the limit
   on services. A node with few slots still takes one shard of each other operator. A queue that
   shrinks slightly causes no beacon. A late neighbour does not keep a packet past its expiry.
-  A coordinator without guardians gives a job up when it is invited into that job's group.
+  A coordinator without guardians gives a job up when it is invited into that job's group. A
+  guardian that has been removed fetches no more checkpoints.
 """
 
 REVISION = 3

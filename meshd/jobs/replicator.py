@@ -323,8 +323,7 @@ class JobReplicator:
             bad_id = ProtocolError("bad-message", f"{name!r} is not a valid job id")
             return [refusal(source, bad_id)]
         if isinstance(message, CheckpointAvailable):
-            replica = self.live.get(name)
-            return replica.on_checkpoint(source, message) if replica else []
+            return self._on_checkpoint(source, message)
         effects: list[Effect] = []
         if is_new := name not in self.replicas:
             effects = self._make_room()
@@ -348,6 +347,13 @@ class JobReplicator:
             del self._alone[name]
             self._events.append(LostLeadership(name))
         return [*effects, *self._after(name, replica, output, now)]
+
+    def _on_checkpoint(self, source: NodeId, checkpoint: CheckpointAvailable) -> list[Effect]:
+        """Fetch a checkpoint, unless this node has been removed from the job's group meanwhile."""
+        replica = self.live.get(checkpoint.job)
+        if replica is None or (self._revision >= 3 and not replica.raft.rows):
+            return []
+        return replica.on_checkpoint(source, checkpoint)
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
         effects: list[Effect] = []

@@ -328,3 +328,9 @@ def test_no_invariant_fails_when(seed):
 def test_a_coordinator_that_is_restored_from_a_backup_joins_its_jobs_group():
     """Guard against it founding a second group, which replaces its replica of the first."""
     assert run_seed(1843).violated == ""
+
+
+@pytest.mark.long
+def test_a_removed_guardian_keeps_no_checkpoint():
+    """Guard against it pinning one that was announced just before its removal."""
+    assert run_seed(2015).violated == ""
