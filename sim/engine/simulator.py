@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Any, ClassVar, Protocol, TypeAlias
 
 from meshd.blobs.disk_effects import DISK_EFFECTS, DiskEffect, perform_disk_effects
@@ -74,6 +74,7 @@ class Recorder(Protocol):
     def record(self, effect: Effect | Event, now: Instant) -> None: ...
     def on_packet_sent(self, frame: bytes, queued_ns: Duration, sending_ns: Duration) -> None: ...
     def on_packet_left(self, packet: PacketId, queued: Duration, sending: Duration) -> None: ...
+    def on_node_killed(self, custody: Iterable[PacketId]) -> None: ...
 
 
 class Simulator(ABC):
@@ -339,6 +340,9 @@ class Simulator(ABC):
             self._commit(host, host.incarnation, rest)
 
     def _commit(self, host: Host, incarnation: int, rest: list[Effect]) -> None:
+        if host.incarnation != incarnation or host.disk.failing:
+            reports = (each for each in rest if isinstance(each, PayloadArrived | PayloadLost))
+            self.recorder.on_node_killed(each.packet for each in reports)
         if host.incarnation != incarnation:
             return
         commit = host.disk.unsynced.popleft()

@@ -138,7 +138,7 @@ class OutcomeRecorder:
             log.ended_at = now
 
     def on_node_killed(self, custody: Iterable[PacketId]) -> None:
-        """Record that a node was killed while it had these packets in custody."""
+        """Record that a node was killed before it could pass on or report these packets."""
         self.died.update(PacketId(packet.removesuffix(PONG)) for packet in custody)
 
     # --- outcomes so far ------------------------------------------------------------------------

@@ -318,6 +318,7 @@ def test_a_blob_that_is_claimed_again_during_a_commit_stays():
         pytest.param(581, id="a roll call is on its way at the end"),
         pytest.param(668, id="a standby is between two contacts at the end"),
         pytest.param(1205, id="a node closes a link while it meets its neighbourhood"),
+        pytest.param(2048, id="the report of a lost packet waits for a commit that fails"),
     ],
 )
 def test_no_invariant_fails_when(seed):
