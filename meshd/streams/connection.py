@@ -214,8 +214,13 @@ class Connection:
         self.target = None
 
     def on_segment(self, segment: Segment, now: Instant) -> None:
-        """Process a segment from the peer: its acknowledgement, its receive window and its data."""
-        self.on_heard(now)
+        """Process a segment from the peer: its acknowledgement, its receive window and its data.
+
+        An outdated acknowledgement is no sign of life. A peer that has restarted, and then received
+        a delayed opening segment, would otherwise keep a stream open that can never continue.
+        """
+        if segment.ack >= self._offset - self.flight_bytes:
+            self.on_heard(now)
         self._limit = max(self._limit, segment.limit)
         self._on_ack(segment.ack, now)
         if segment.data or segment.fin:

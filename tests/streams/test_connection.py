@@ -113,6 +113,17 @@ def test_an_idle_stream_lives_and_a_cut_one_falls_silent() -> None:
     assert path.ends[0].is_silent(path.now + SILENCE_MAX_NS)
 
 
+def test_a_stream_falls_silent_if_a_restarted_peer_has_accepted_it_again() -> None:
+    path = Path(0)
+    path.ends[0].write(b"before the restart")
+    path.run(5)
+    path.ends = path.ends[0], Connection(1, None, path.now)
+    path.ends[0].write(b"after the restart")
+    path.run(SILENCE_MAX_NS / SECOND / 2)
+    assert path.read[1] == b"before the restart"
+    assert path.ends[0].is_silent(path.now + SILENCE_MAX_NS // 2)
+
+
 def test_a_peer_that_ignores_the_window_fills_no_memory() -> None:
     far = Connection(1, None, SECOND)
     for offset in range(0, 2 * WINDOW_BYTES, SEGMENT_BYTES_MAX):
