@@ -6,6 +6,7 @@ copy of the model's blobs, from which a new controller supplies its replicas.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
@@ -49,6 +50,8 @@ class ControllerGroups:
         self._controllers = controllers
         self._path = context.home / TERMS_FILE
         self._saved: list[SavedGroup] = []
+        self._tombstones: deque[ControlTerm] = deque(maxlen=GROUPS_MAX)
+        """The last terms of forgotten models, which a delayed message must not bring back."""
         self._pinned: dict[int, list[Cid]] = {}
         self._retry_at: dict[Cid, Instant] = {}
         self._failures = 0
@@ -91,6 +94,7 @@ class ControllerGroups:
         context = self._context
         term = state.term
         if term.model not in self.by_model:
+            term = next((each for each in self._tombstones if each.model == term.model), term)
             if context.me not in term.members:
                 return [] if state.is_reply else [(node, ControlState(term, is_reply=True))]
             is_willing = context.config.accepts_remote_jobs or term.origin == context.me
@@ -126,9 +130,10 @@ class ControllerGroups:
         Raises:
             MeshError: "unwritable-file" if they cannot be written.
         """
-        self.by_model = {
-            model: each for model, each in self.by_model.items() if not each.is_finished
-        }
+        for finished in [each.term for each in self.by_model.values() if each.is_finished]:
+            del self.by_model[finished.model]
+            if finished.is_stopped:
+                self._tombstones.append(finished)
         groups = (group.saved for group in self.by_model.values())
         saved = [each for each in groups if each.peers]
         if saved != self._saved:
