@@ -432,7 +432,7 @@ class JobCoordinator:
         # Expire leases first, so that no new offer refers to an output that has been lost.
         for job in self.store.running.values():
             for shard in job.expired(now) if now < job.deadline else ():
-                effects += self._leases.expire(job, shard, now)
+                effects += self._leases.on_timer(job, shard, now)
         effects += self._dispatcher.offer_placed(now)
         for job in list(self.store.running.values()):
             if job.deadline <= now:

@@ -285,7 +285,7 @@ class ActiveJob:
     # --- timers ---------------------------------------------------------------------------------
 
     def expect(self, number: int, until: Instant) -> None:
-        """Set the time at which the lease of row `number` expires unless its holder renews it."""
+        """Set the time at which the lease of row `number` is due, unless its holder renews it."""
         self.watches[number].until = until
         heapq.heappush(self._ends, (until, number))
 
@@ -330,9 +330,9 @@ class ShardWatch:
     """
 
     until: Instant = 0
-    """Time at which the offer or lease expires. A lease is renewed until the result is
-    delivered.
-    """
+    """Time at which the offer or lease expires, or is reviewed if its expiry is far off."""
+    expires_at: Instant = 0
+    """Time at which the offer or lease expires. It is renewed until the result is delivered."""
     lease_ns: Duration = LEASE_NS
     """Lease duration: how long the node that holds the shard may go without renewing."""
     declined: dict[NodeId, Instant] = field(default_factory=dict)

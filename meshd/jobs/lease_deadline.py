@@ -18,6 +18,12 @@ SHORT_LEASE_NS = 3 * SECOND // 2
 For these, frequent renewals cost less than being slow to notice that the holder has failed.
 """
 
+LEASE_REVIEW_NS = 30 * SECOND
+"""Interval at which a lease that waits for a distant contact is checked against current routes.
+
+The wait may have been predicted while a link was down that has since recovered.
+"""
+
 
 def lease_length_ns(work_ns: Duration) -> Duration:
     """Return the lease duration for a shard: three times its expected run time, within limits.

@@ -17,7 +17,7 @@ from meshd.core.revision import REVISION
 from meshd.jobs import stages, verification
 from meshd.jobs.checkpoints import Checkpoints
 from meshd.jobs.job import ActiveJob
-from meshd.jobs.lease_deadline import LEASE_NS, LeaseDeadlines, lease_length_ns
+from meshd.jobs.lease_deadline import LEASE_NS, LEASE_REVIEW_NS, LeaseDeadlines, lease_length_ns
 from meshd.jobs.replicated_rows import TERM_BITS, failed_rows
 from meshd.jobs.replicator import JobReplicator
 from meshd.jobs.states import IDLE, Phase, ShardRow
@@ -143,8 +143,8 @@ class Leases:
         job.put(shard, row.to(Phase.OFFERED, epoch=row.epoch + 1, holder=node, **changes))
         self._extend(job, shard, now)
 
-    def _extend(self, job: ActiveJob, shard: int, now: Instant) -> None:
-        """Restart the expiry timer of a shard's lease.
+    def _extend(self, job: ActiveJob, shard: int, now: Instant, at_most: Instant = 0) -> None:
+        """Restart the expiry timer of a shard's lease, which ends no later than `at_most` if given.
 
         A finished shard always gets the longest lease, because others may need its output. The
         shards of a child job have no timers of their own.
@@ -153,8 +153,12 @@ class Leases:
             return
         row = job.shards[shard]
         assert row.holder is not None
-        lease_ns = LEASE_NS if row.phase is Phase.FINISHED else job.watches[shard].lease_ns
-        job.expect(shard, self._deadlines.renewal_due_at(row.holder, lease_ns, now))
+        watch = job.watches[shard]
+        lease_ns = LEASE_NS if row.phase is Phase.FINISHED else watch.lease_ns
+        due_at = self._deadlines.renewal_due_at(row.holder, lease_ns, now)
+        watch.expires_at = min(due_at, at_most or due_at)
+        review_at = now + LEASE_REVIEW_NS * self._router.pace if self._revision >= 3 else due_at
+        job.expect(shard, min(watch.expires_at, review_at))
 
     def _send_lease(
         self, job: ActiveJob, lease: Offer | Adopt, now: Instant, haul_bytes: int = 0
@@ -285,6 +289,14 @@ class Leases:
         return self._replicator.possible_leaders(job) if self._replicator else ()
 
     # --- a holder loses its shard ---------------------------------------------------------------
+
+    def on_timer(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
+        """End a lease that has expired, or review one whose expiry is still ahead."""
+        expires_at = job.watches[shard].expires_at
+        if expires_at <= now:
+            return self.expire(job, shard, now)
+        self._extend(job, shard, now, at_most=expires_at)
+        return []
 
     def expire(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
         """Reclaim a shard whose lease has expired, and avoid its holder until its next beacon."""

@@ -335,3 +335,14 @@ def test_a_coordinator_that_is_restored_from_a_backup_joins_its_jobs_group():
 def test_a_removed_guardian_keeps_no_checkpoint():
     """Guard against it pinning one that was announced just before its removal."""
     assert run_seed(2015).violated == ""
+
+
+@pytest.mark.long
+def test_a_lease_ends_soon_after_the_link_to_its_holder_has_recovered():
+    """Guard against a lost offer that waits for a contact which is no longer needed."""
+    assert run_seed(2839).violated == ""
+
+
+@pytest.mark.long
+def test_a_delayed_message_does_not_bring_a_stopped_model_back():
+    assert run_seed(3100).violated == ""
