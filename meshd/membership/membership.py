@@ -408,13 +408,15 @@ class Membership:
             return None
         if node in suspecting:
             return "left"
-        if node not in self._verdicts and self._router.outages.is_away(node, now):
+        is_away = self._router.outages.is_away(node, now)
+        if is_away and node not in self._verdicts:
             return None  # its accusers have not heard of the outage, or run an earlier release
         if accusers and accusers <= suspecting:
             self._accusers[node] = suspecting
             return "gone"
-        # If an accuser has withdrawn, a dead node is only suspect until the next review.
-        if accusers or self._router.is_reachable(node, now, WAIT_NS):
+        # If an accuser has withdrawn, a dead node is only suspect until the next review. Routes
+        # avoid a node during its outage, so the lack of one proves nothing then.
+        if accusers or is_away or self._router.is_reachable(node, now, WAIT_NS):
             return "suspect"
         self._accusers[node] = suspecting
         return "gone"

@@ -346,3 +346,8 @@ def test_a_lease_ends_soon_after_the_link_to_its_holder_has_recovered():
 @pytest.mark.long
 def test_a_delayed_message_does_not_bring_a_stopped_model_back():
     assert run_seed(3100).violated == ""
+
+
+@pytest.mark.long
+def test_a_suspect_is_not_declared_dead_because_its_outage_begins():
+    assert run_seed(3333).violated == ""
