@@ -13,6 +13,7 @@ from meshd.contacts.plan import Contact
 from meshd.core import Started
 from meshd.forwarding.echo import PONG_PORT
 from meshd.forwarding.forwarder import REPORT_PORT
+from meshd.forwarding.neighbours import HANDSHAKE_NS
 from meshd.jobs.replicator import GUARD_PORT
 from meshd.jobs.states import JobStatus, JobView
 from meshd.node import Node
@@ -126,7 +127,10 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
             contact = plan.open_contact(a, b, now)
             if one is None or other is None or one not in living or other not in living:
                 continue
-            young = contact is None or now - contact.begin < SLACK_NS
+            # A handshake whose frames are dropped is repeated only after its timeout.
+            is_greeting = any(each.node == other.id for each in _node(one).neighbours.view())
+            setup_ns = SLACK_NS + (HANDSHAKE_NS if is_greeting else 0)
+            young = contact is None or now - contact.begin < setup_ns
             there = young or graph.has_edge(one.name, other.name)
             require(there, "a planned link is up", one.name, other.name)
     return graph
