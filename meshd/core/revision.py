@@ -19,7 +19,8 @@ that revision did. Raise `REVISION` whenever the same events would lead to diffe
   on services. A node with few slots still takes one shard of each other operator. A queue that
   shrinks slightly causes no beacon. A late neighbour does not keep a packet past its expiry.
   A coordinator without guardians gives a job up when it is invited into that job's group. A
-  guardian that has been removed fetches no more checkpoints. Long leases are reviewed.
+  guardian that has been removed fetches no more checkpoints. Long leases are reviewed. A shard
+  loses its checkpoint when one of its inputs is produced again.
 """
 
 REVISION = 3

@@ -75,9 +75,22 @@ class Checkpoints:
         """Return whether the shard is undelivered and this is its most advanced checkpoint."""
         job = self._store.running.get(checkpoint.job)
         row = job.shards[checkpoint.shard] if job else None
-        if row is None or row.phase is Phase.DELIVERED:
+        if job is None or row is None or row.phase is Phase.DELIVERED:
             return False
-        return checkpoint.ran_ns > row.saved_ns
+        is_outdated = job.watches[checkpoint.shard].has_outdated_input
+        return checkpoint.ran_ns > row.saved_ns and not is_outdated
+
+    def on_rerun(self, job: ActiveJob, shard: int) -> list[Effect]:
+        """Discard the checkpoints of the shards that take the output of one that runs again.
+
+        Its new output may differ from the one on which their saved state is based.
+        """
+        effects: list[Effect] = []
+        for consumer in job.consumers[job.shard_of(shard)]:
+            job.watches[consumer].has_outdated_input = True
+            if dropped := self.drop(job, consumer):
+                effects += [self._store.keep_shard(job, consumer), *dropped]
+        return effects
 
     def drop(self, job: ActiveJob, shard: int) -> list[Effect]:
         """Remove a shard's checkpoint from its row and release the blob."""

@@ -109,6 +109,9 @@ class Leases:
             lot: The shard's expected run time and the size of the data that it needs.
         """
         watch = job.watches[shard]
+        is_rerun = job.shards[shard].epoch > 0 and self._revision >= 3
+        discarded = self.checkpoints.on_rerun(job, shard) if is_rerun else []
+        watch.has_outdated_input = False
         watch.awaits_claim = False
         watch.awaiting_input = shard in job.gangs and not stages.may_begin(job, shard)
         watch.work_ns = lot.work_ns
@@ -123,7 +126,7 @@ class Leases:
             # The holder discards the shard before it leaves, however late the shard has started.
             leaves_at = stays_until(self._router, regions, node, now, job.deadline)
             offer = replace(offer, ends_at=leaves_at)
-        return self._send_lease(job, offer, now, lot.size_bytes)
+        return [*discarded, *self._send_lease(job, offer, now, lot.size_bytes)]
 
     def adopt(
         self, job: ActiveJob, claim: HolderMessage, node: NodeId, now: Instant

@@ -351,3 +351,9 @@ def test_a_delayed_message_does_not_bring_a_stopped_model_back():
 @pytest.mark.long
 def test_a_suspect_is_not_declared_dead_because_its_outage_begins():
     assert run_seed(3333).violated == ""
+
+
+@pytest.mark.long
+def test_a_stage_does_not_resume_from_a_checkpoint_of_another_input():
+    """Guard against resuming after the stage before it has run again, with another output."""
+    assert run_seed(4072).violated == ""
