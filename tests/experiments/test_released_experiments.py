@@ -25,8 +25,9 @@ def scripts_named(name: str) -> list[Path]:
     return [path for path in SCRIPTS if path.stem == name]
 
 
-def test_each_release_has_twelve_scripts() -> None:
-    assert Counter(path.parents[1].name for path in SCRIPTS) == {"0.1.0": 12, "0.2.0": 12}
+def test_each_release_has_all_its_scripts() -> None:
+    counts = Counter(path.parents[1].name for path in SCRIPTS)
+    assert counts == {"0.1.0": 12, "0.2.0": 12, "0.3.0": 13}
 
 
 @pytest.mark.parametrize("path", SCRIPTS, ids=script_id)
