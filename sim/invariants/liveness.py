@@ -67,7 +67,10 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder) -> None:
     else:
         for component in sorted(nx.strongly_connected_components(graph), key=min):
             names = sorted(component)
-            _members([simulator.host(name) for name in names], simulator.now - NEWS_NS)
+            hosts = [simulator.host(name) for name in names]
+            _members(hosts, simulator.now - NEWS_NS)
+            if _is_link_state_spreading(hosts, simulator.now - NEWS_NS):
+                continue
             for name in names:
                 _routes(simulator, graph, name, names)
     for host in living:
@@ -222,6 +225,22 @@ def _members(hosts: list[Host], lately: Instant) -> None:
         for key, sequence in newest.items():
             level = held.get(key, 0) == sequence
             require(level, "gossip has converged", host.name, *key, held.get(key), sequence)
+
+
+def _is_link_state_spreading(hosts: list[Host], lately: Instant) -> bool:
+    """Return whether some hosts still lack a recent link state, so that their routes may differ."""
+    authors = {host.id for host in hosts}
+    held = {
+        frozenset(
+            (each.author, each.sequence)
+            for each in _node(host).gossip.view()
+            if isinstance(each.body, LinkState)
+            and each.author in authors
+            and each.issued_at >= lately
+        )
+        for host in hosts
+    }
+    return len(held) > 1
 
 
 def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph) -> None:

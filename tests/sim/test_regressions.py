@@ -319,6 +319,7 @@ def test_a_blob_that_is_claimed_again_during_a_commit_stays():
         pytest.param(668, id="a standby is between two contacts at the end"),
         pytest.param(1205, id="a node closes a link while it meets its neighbourhood"),
         pytest.param(2048, id="the report of a lost packet waits for a commit that fails"),
+        pytest.param(4884, id="a link state is lost just before the end"),
     ],
 )
 def test_no_invariant_fails_when(seed):
