@@ -19,7 +19,7 @@ def packed(root):
     return archive.getvalue()
 
 
-@pytest.mark.linux
+@pytest.mark.linux("file names that are not UTF-8")
 def test_folder_with_any_names_survives_and_packs_to_the_same_bytes(tmp_path):
     root = tmp_path / "a"
     (root / "deep" / "empty").mkdir(parents=True)
