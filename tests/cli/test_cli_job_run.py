@@ -61,7 +61,7 @@ def test_a_failed_sweep_prints_its_good_points_and_can_be_retried(
     assert "[not-retryable]" in meshd("job", "retry", "sweep", home=mesh["bob"]).err
 
 
-@pytest.mark.linux
+@pytest.mark.linux("file names that are not UTF-8")
 def test_a_whole_folder_arrives_and_each_shard_names_its_input(mesh: Homes, tmp_path: Path) -> None:
     (tmp_path / "lib" / "empty").mkdir(parents=True)
     for name in (*map(str, range(200)), "a\\b", os.fsdecode(b"caf\xe9")):
