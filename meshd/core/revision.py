@@ -1,7 +1,11 @@
 """The revision number of a node's behaviour.
 
-A recording stores the revision of the node that made it, and is replayed by a node that behaves as
-that revision did. Raise `REVISION` whenever the same events would lead to different effects.
+A recording stores the revision of the node that made it. Raise `REVISION` once in each release in
+which the same events can lead to different effects.
+
+A node can imitate the differences between revisions 0 to 3, which are listed here. Later
+corrections apply to every revision, so an earlier recording replays up to the first decision that
+a correction changes. `meshsim replay` then names the release that repeats the recording exactly.
 
 - Revision 0 is release 0.1.0.
 - In revision 1, exactly one end of a new link starts the exchange of gossip digests. A node's own
@@ -21,7 +25,11 @@ that revision did. Raise `REVISION` whenever the same events would lead to diffe
   A coordinator without guardians gives a job up when it is invited into that job's group. A
   guardian that has been removed fetches no more checkpoints. Long leases are reviewed. A shard
   loses its checkpoint when one of its inputs is produced again.
+- Revision 4 is release 0.4.0.
 """
 
-REVISION = 3
+REVISION = 4
 """The revision that this code implements, and writes into new recordings."""
+
+RELEASE_OF_REVISION = {0: "0.1.0", 2: "0.2.0", 3: "0.3.0"}
+"""The release that implements each earlier revision exactly. Revision 1 was never released."""

@@ -11,7 +11,7 @@ import typer
 from meshd.adapters.identity import SignatureCache
 from meshd.adapters.terminal import print_json, print_line
 from meshd.adapters.user_files import read_user_function
-from meshd.core.revision import REVISION
+from meshd.core.revision import RELEASE_OF_REVISION, REVISION
 from meshd.sky.timescale import format_time
 from protocols.errors import MeshError
 from protocols.types import SECOND
@@ -49,7 +49,8 @@ def replay(
     recorded ones.
 
     Exit status: 0 if the effects are the same; 1 if they differ; 2 if a file is unreadable. A
-    difference in a recording from an earlier release is shown, but the status stays 0.
+    difference in a recording from an earlier release is shown, with the release that repeats it
+    exactly, but the status stays 0.
 
     Example: meshsim replay flight.rec
     """
@@ -77,6 +78,13 @@ def _is_older(result: ReplayResult) -> bool:
     return result.header.revision < REVISION
 
 
+def _exact_release(result: ReplayResult) -> str | None:
+    """Return the earlier release that repeats the recording exactly, or None if it is current."""
+    if not _is_older(result):
+        return None
+    return RELEASE_OF_REVISION.get(result.header.revision, result.header.meshd)
+
+
 def _read(path: Path) -> bytes:
     try:
         return path.read_bytes()
@@ -89,7 +97,7 @@ def _as_json(path: Path, result: ReplayResult, rate: float) -> dict[str, Any]:
     rest = {name: getattr(result, name) for name in result.__struct_fields__ if name != "header"}
     header = result.header
     node = {"node": header.node.node, "name": header.node.name, "meshd": header.meshd}
-    return {**facts, **node, **rest}
+    return {**facts, **node, **rest, "exact_release": _exact_release(result)}
 
 
 def _as_text(path: Path, result: ReplayResult, rate: float) -> tuple[str, ...]:
@@ -107,6 +115,11 @@ def _as_text(path: Path, result: ReplayResult, rate: float) -> tuple[str, ...]:
         f", effect {difference.effect}" if difference.effect else ""
     )
     header = result.header
+    release = _exact_release(result)
+    advice = (
+        "  node behaviour has changed since that release, so this may not be a bug",
+        f"  release {release} repeats this recording exactly",
+    )
     return (
         f"{path}: differs at {where}, after {counts}",
         f"  at        {format_time(difference.at)}",
@@ -114,8 +127,5 @@ def _as_text(path: Path, result: ReplayResult, rate: float) -> tuple[str, ...]:
         f"  recorded  {difference.recorded}",
         f"  replayed  {difference.replayed}",
         f"  recorded by meshd {header.meshd} on Python {header.python}",
-        *(
-            ["  node behaviour has changed since that release, so this may not be a bug"]
-            * _is_older(result)
-        ),
+        *(advice if release else ()),
     )

@@ -26,14 +26,15 @@ class Release(NamedTuple):
     distribution: str
     compiler: str
     """The module that compiles the release's kernels."""
+    reported: str
+    """The version that the release prints. 0.2.0 was released without raising it."""
 
 
 RELEASES = {
-    "0.1.0": Release("ab1fe82", "meshd", "meshd.router.warm"),
-    "0.2.0": Release("b30e936", "meshd-orbit", "meshd.adapters.compiler"),
+    "0.1.0": Release("ab1fe82", "meshd", "meshd.router.warm", "0.1.0"),
+    "0.2.0": Release("b30e936", "meshd-orbit", "meshd.adapters.compiler", "0.1.0"),
+    "0.3.0": Release("8094437e", "meshd-orbit", "meshd.adapters.compiler", "0.3.0"),
 }
-REPORTED_VERSION = "0.1.0"
-"""The version that both releases print, because 0.2.0 was released without raising it."""
 
 NO_TELEMETRY = "import os\nos.environ.setdefault('ORT_DISABLE_TELEMETRY', '1')\n"
 """A `sitecustomize.py` for the workers of these releases, which do not inherit that variable."""
@@ -47,7 +48,7 @@ def released_tree(version: str) -> Path:
     with (tree / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
         name = release.distribution.replace("-", "_")
-        metadata = tree / f"{name}-{REPORTED_VERSION}.dist-info" / "METADATA"
+        metadata = tree / f"{name}-{release.reported}.dist-info" / "METADATA"
         if metadata.exists():
             return tree
         command = ["git", "archive", release.commit, "meshd", "protocols", "sim"]
@@ -59,7 +60,7 @@ def released_tree(version: str) -> Path:
         subprocess.run([sys.executable, "-m", release.compiler], cwd=tree, check=True)
         metadata.parent.mkdir(exist_ok=True)
         metadata.write_text(
-            f"Metadata-Version: 2.1\nName: {release.distribution}\nVersion: {REPORTED_VERSION}\n"
+            f"Metadata-Version: 2.1\nName: {release.distribution}\nVersion: {release.reported}\n"
         )
     return tree
 
@@ -99,7 +100,8 @@ class MixedMesh:
             self.released("up", "-d", "--home", str(home), *flags) if released else up(home, *flags)
         )
         self.facts[name] = facts
-        assert (self[name].status()["version"] == REPORTED_VERSION) == released
+        is_earlier = self[name].status()["version"] == RELEASES[self.version].reported
+        assert is_earlier == released
 
     def logs(self) -> str:
         return "".join(
