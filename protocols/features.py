@@ -62,6 +62,12 @@ JOBS_3_FEATURES = frozenset(
 )
 """The features of the job fields that release 0.3.0 added."""
 
+V4 = "v4"
+"""Feature of a node of release 0.4.0 or later.
+
+It stands for everything that all such nodes support, because each name lengthens every presence.
+"""
+
 STREAMS = "streams"
 """Feature of a node that accepts the byte streams on which tunnels and model serving run."""
 
@@ -110,6 +116,7 @@ NODE_FEATURES = (
     SHARD_BATCHES,
     *sorted(_JOB_FEATURES - JOBS_3_FEATURES),
     JOBS_3,
+    V4,
 )
 """The features that the node code of this release supports, regardless of hardware."""
 
