@@ -34,7 +34,7 @@ from protocols.job import (
 )
 from protocols.jobspec import ShardSpec
 from protocols.types import SECOND, NodeId
-from sim.fuzz.seed_run import run_seed
+from tests.stored_scenarios import violation_in
 
 pytestmark = pytest.mark.usefixtures("no_probes")
 
@@ -174,8 +174,8 @@ def test_results_are_outputs_that_no_shard_takes() -> None:
 
 @pytest.mark.long
 def test_a_shard_whose_inputs_are_lost_is_not_offered() -> None:
-    """Seed 159 makes a node handle a placement and an expired lease together after an outage."""
-    assert run_seed(159).violated == ""
+    """A node handles a placement and an expired lease together after an outage."""
+    assert violation_in("offer-without-inputs") == ""
 
 
 def test_a_shard_whose_inputs_are_lost_is_not_moved() -> None:

@@ -1,6 +1,7 @@
 """Run mutation tests, and report the seed and the invariant that catch each planted bug.
 
-Usage: python -m tests.mutants [NAME...] [--seeds N] [--jobs N]
+Usage: python -m tests.mutants [NAME...] [--seeds N] [--from N] [--store] [--shrink] [--jobs N]
+       python -m tests.mutants [NAME...] --stored
 """
 
 from __future__ import annotations
@@ -8,38 +9,58 @@ from __future__ import annotations
 import argparse
 import multiprocessing
 import sys
+from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
+from functools import partial
 
 from rich.console import Console
 from rich.table import Table
 
-from tests.mutants.hunt import hunt
-from tests.mutants.registry import MUTANTS
+from tests.mutants.hunt import MUTANTS, Catch, hunt, hunt_stored, shrunk, store
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(prog="python -m tests.mutants", description=__doc__)
-    parser.add_argument("names", nargs="*", choices=[[], *sorted(MUTANTS)], metavar="NAME")
-    parser.add_argument("--seeds", type=int, default=200)
-    parser.add_argument("--jobs", type=int, default=2)
-    options = parser.parse_args()
+    options = _parser().parse_args()
     names = options.names or list(MUTANTS)
     table = Table(box=None, pad_edge=False)
     for column in ("mutant", "caught at seed", "seeds tried", "by", "what it does", "where"):
         table.add_column(column)
     survivors = 0
     with ProcessPoolExecutor(options.jobs, multiprocessing.get_context("spawn")) as pool:
-        hunts = {name: pool.submit(hunt, name, range(options.seeds)) for name in names}
+        hunts = {name: pool.submit(_searcher(options), name) for name in names}
         for name, future in hunts.items():
             catch = future.result()
+            if options.shrink:
+                catch = pool.submit(shrunk, catch).result()
+            if options.store and catch.by and (violation := store(catch)):
+                sys.stderr.write(f"seed {catch.by.seed} also fails without {name}: {violation}\n")
+                catch = Catch(name, None, "", catch.tried)
             mutant = MUTANTS[name]
-            survivors += catch.seed is None
-            seed = "[red]survived[/red]" if catch.seed is None else str(catch.seed)
+            survivors += catch.by is None
+            seed = "survived" if catch.by is None else str(catch.by.seed)
             table.add_row(name, seed, str(catch.tried), catch.invariant, mutant.does, mutant.where)
-            sys.stderr.write(f"{name}: {catch.seed} {catch.invariant}\n")
+            sys.stderr.write(f"{name}: {seed} {catch.invariant}\n")
     Console(width=220 if not sys.stdout.isatty() else None).print(table)
     Console().print(f"{len(names) - survivors} of {len(names)} mutants caught")
     return 1 if survivors else 0
+
+
+def _searcher(options: argparse.Namespace) -> Callable[[str], Catch]:
+    if options.stored:
+        return hunt_stored
+    return partial(hunt, seeds=range(options.first, options.first + options.seeds))
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog="python -m tests.mutants", description=__doc__)
+    parser.add_argument("names", nargs="*", choices=[[], *sorted(MUTANTS)], metavar="NAME")
+    parser.add_argument("--seeds", type=int, default=200, help="number of seeds to search")
+    parser.add_argument("--from", type=int, default=0, dest="first", help="first seed to search")
+    parser.add_argument("--jobs", type=int, default=2, help="number of worker processes")
+    parser.add_argument("--stored", action="store_true", help="run the stored scenarios instead")
+    parser.add_argument("--shrink", action="store_true", help="shrink each scenario that is found")
+    parser.add_argument("--store", action="store_true", help="store each scenario that is found")
+    return parser
 
 
 if __name__ == "__main__":

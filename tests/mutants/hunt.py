@@ -1,79 +1,134 @@
-"""The search for a fuzzing seed at which a mutant violates an invariant."""
+"""The search for a scenario in which a mutant violates an invariant, and the store of those found.
+
+Any module of this folder may register mutants. The folder `scenarios` holds a scenario for each.
+"""
 
 from __future__ import annotations
 
+import importlib
 import multiprocessing
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from concurrent.futures import ProcessPoolExecutor
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from pathlib import Path
 
-import tests.mutants.energy
-import tests.mutants.job_placement
-import tests.mutants.jobs
-import tests.mutants.letters
-import tests.mutants.membership
-import tests.mutants.packets
-import tests.mutants.planned_outages
-import tests.mutants.records
-import tests.mutants.replication
-import tests.mutants.served_models
-import tests.mutants.services
-import tests.mutants.stages
-import tests.mutants.trust  # noqa: F401 - the imports register the mutants
-from sim.fuzz.seed_run import SeedResult, run_seed
+import msgspec
+
+from sim.fuzz.generator import generate_scenario
+from sim.fuzz.seed_run import SeedResult
+from sim.fuzz.shrinker import Shrinker
 from tests.mutants.registry import MUTANTS
+from tests.stored_scenarios import StoredScenario
+
+SCENARIOS = Path(__file__).with_name("scenarios")
+"""The folder of the stored scenarios that catch the mutants."""
 
 STALE_MUTANT_ERRORS = ("TypeError", "AttributeError", "NameError")
 """Exceptions that mean that a mutant no longer fits the code it patches, not that it was caught."""
 
+OTHER_SEEDS = 5
+"""Number of further seeds with which a stored scenario runs, if its own seed misses a mutant.
+
+Any change to the nodes shifts their timing, which can move a run just past the moment that matters.
+"""
+
+for _module in sorted(Path(__file__).parent.glob("*.py")):
+    if not _module.stem.startswith(("_", "test_", "hunt")):
+        importlib.import_module(f"tests.mutants.{_module.stem}")
+
 
 @dataclass(frozen=True, slots=True)
 class Catch:
-    """The result of hunting one mutant. `seed` is None if the mutant survived all `tried` seeds."""
+    """The result of hunting one mutant. `by` is None if the mutant survived all `tried` runs."""
 
     mutant: str
-    seed: int | None
+    by: StoredScenario | None
     invariant: str
     tried: int
 
 
 def hunt(name: str, seeds: Iterable[int]) -> Catch:
-    """Run seeds with the named mutant planted, and stop at the first one that violates an
-    invariant.
+    """Run the swarm's scenario of each seed with the named mutant planted, until one fails."""
+    drawn = (StoredScenario(generate_scenario(seed).scenario, seed) for seed in seeds)
+    return _first_catch(name, drawn)
+
+
+def hunt_stored(name: str) -> Catch:
+    """Run the scenario that is stored for the named mutant, with that mutant planted."""
+    runs = (
+        replace(stored, seed=stored.seed + more)
+        for _, stored in _stored_for(name)
+        for more in range(OTHER_SEEDS + 1)
+    )
+    return _first_catch(name, runs)
+
+
+def shrunk(catch: Catch) -> Catch:
+    """Return a catch with the smallest scenario found that violates the same invariant."""
+    mutant = MUTANTS[catch.mutant]
+    if catch.by is None or mutant.order:
+        return catch
+    with mutant.plant():
+        smallest = Shrinker(catch.by.scenario, catch.by.seed, catch.invariant).run()
+    return replace(catch, by=replace(catch.by, scenario=smallest))
+
+
+def store(catch: Catch, folder: Path = SCENARIOS) -> str:
+    """Make a catch's scenario the stored one of its mutant, unless it also fails without it.
+
+    Returns:
+        The violation that occurs without the mutant, or "" if the scenario was stored.
     """
+    name = catch.mutant
+    assert catch.by is not None
+    if violation := catch.by.run().details:
+        return violation
+    for path, stored in list(_stored_for(name, folder)):
+        if others := tuple(each for each in stored.catches if each != name):
+            replace(stored, catches=others).write(path)
+        else:
+            path.unlink()
+    scenario = msgspec.structs.replace(catch.by.scenario, name=name)
+    StoredScenario(scenario, catch.by.seed, (name,)).write(folder / f"{name}.toml")
+    return ""
+
+
+def _stored_for(name: str, folder: Path = SCENARIOS) -> Iterator[tuple[Path, StoredScenario]]:
+    for path in sorted(folder.glob("*.toml")):
+        if f"# Catches: {name}\n" in path.read_text():
+            yield path, StoredScenario.from_file(path)
+
+
+def _first_catch(name: str, runs: Iterable[StoredScenario]) -> Catch:
     mutant = MUTANTS[name]
     tried = 0
-    for seed in seeds:
+    for run in runs:
         tried += 1
-        violation = _orders_differ(name, seed) if mutant.order else _trial(name, seed).violated
+        violation = _orders_differ(name, run) if mutant.order else _trial(name, run).violated
         crash = violation.partition(" in ")[0]
         assert crash not in STALE_MUTANT_ERRORS, (
             f"{name} does not fit the code any more: {violation}"
         )
         if violation:
-            return Catch(name, seed, violation, tried)
+            return Catch(name, run, violation, tried)
     return Catch(name, None, "", tried)
 
 
-def _trial(name: str, seed: int) -> SeedResult:
+def _trial(name: str, run: StoredScenario) -> SeedResult:
     with MUTANTS[name].plant():
-        return run_seed(seed)
+        return run.run()
 
 
-def trace_of(name: str, seed: int) -> str:
-    return _trial(name, seed).trace_hash
-
-
-def _orders_differ(name: str, seed: int) -> str:
-    """Run a seed under two values of PYTHONHASHSEED; return a violation if the traces differ."""
+def _orders_differ(name: str, run: StoredScenario) -> str:
+    """Run a scenario under two values of PYTHONHASHSEED; return a violation if traces differ."""
     previous = os.environ.get("PYTHONHASHSEED")
     hashes = set()
     for number in (1, 2):
         os.environ["PYTHONHASHSEED"] = str(number)
         try:
             with ProcessPoolExecutor(1, multiprocessing.get_context("spawn")) as pool:
-                hashes.add(pool.submit(trace_of, name, seed).result())
+                hashes.add(pool.submit(_trial, name, run).result().trace_hash)
         finally:
             if previous is None:
                 del os.environ["PYTHONHASHSEED"]

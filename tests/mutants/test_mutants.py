@@ -1,21 +1,54 @@
-"""Tests that each planted bug is caught at its recorded seed. `make mutants` finds new seeds."""
+"""Tests that each planted bug is caught by its stored scenario.
+
+`python -m tests.mutants NAME --store` searches the swarm for a new scenario, and stores it.
+"""
 
 from __future__ import annotations
 
 import multiprocessing
 from concurrent.futures import ProcessPoolExecutor
+from dataclasses import replace
 
 import pytest
 
-from tests.mutants.catching_seeds import CAUGHT_AT
-from tests.mutants.hunt import MUTANTS, hunt
+from sim.scenario.schema import Cable, Scenario
+from tests.mutants.hunt import MUTANTS, SCENARIOS, Catch, hunt_stored, store
+from tests.stored_scenarios import StoredScenario
+
+
+def all_stored(folder=SCENARIOS):
+    return {path.stem: StoredScenario.from_file(path) for path in sorted(folder.glob("*.toml"))}
+
+
+def test_every_planted_bug_has_one_stored_scenario():
+    caught = [name for stored in all_stored().values() for name in stored.catches]
+    assert sorted(caught) == sorted(MUTANTS)
 
 
 @pytest.mark.long
 def test_planted_bugs_are_caught():
-    assert CAUGHT_AT.keys() == MUTANTS.keys()
-    assert max(CAUGHT_AT.values()) < 200, "the manual promises a catch within 200 seeds"
     with ProcessPoolExecutor(2, multiprocessing.get_context("spawn")) as pool:
-        hunts = [pool.submit(hunt, name, [seed]) for name, seed in CAUGHT_AT.items()]
-        survivors = [catch.mutant for catch in (h.result() for h in hunts) if catch.seed is None]
+        survivors = [catch.mutant for catch in pool.map(hunt_stored, MUTANTS) if catch.by is None]
     assert survivors == []
+
+
+@pytest.mark.extended
+@pytest.mark.long
+def test_stored_scenarios_pass_without_their_bugs():
+    stored = all_stored()
+    with ProcessPoolExecutor(2, multiprocessing.get_context("spawn")) as pool:
+        results = dict(zip(stored, pool.map(StoredScenario.run, stored.values()), strict=True))
+    assert {name: result.details for name, result in results.items() if result.violated} == {}
+
+
+def test_a_stored_catch_replaces_the_earlier_scenario_of_its_bug(tmp_path):
+    scenario = Scenario("one", "?", "-", "-", "1s", members=("a", "b"), cables=(Cable(("a", "b")),))
+    found = StoredScenario(scenario, 7)
+    replace(found, catches=("one", "two")).write(tmp_path / "shared.toml")
+    assert store(Catch("one", found, "", 1), tmp_path) == ""
+    assert all_stored(tmp_path) == {
+        "one": replace(found, catches=("one",)),
+        "shared": replace(found, catches=("two",)),
+    }
+    store(Catch("two", found, "", 1), tmp_path)
+    assert list(all_stored(tmp_path)) == ["one", "two"]

@@ -23,17 +23,16 @@ from sim.fuzz.sometimes import SOMETIMES, never_reached
 from sim.scenario.errors import ScenarioError
 from sim.scenario.files import parse_scenario, to_toml
 from sim.scenario.schema import Scenario
-from tests.mutants.catching_seeds import SEEDS
 from tests.mutants.hunt import MUTANTS
 
 
 @pytest.mark.extended
 @pytest.mark.long
 def test_every_promise_holds_in_drawn_meshes():
-    """Run the seeds that catch planted bugs, without the bugs. `make long` runs 5,000 seeds."""
-    campaign = run_campaign(SEEDS, 2, lambda campaign: None)
+    """Run the first 40 seeds. `make long` runs 5,000."""
+    campaign = run_campaign(range(40), 2, lambda campaign: None)
     assert [(result.seed, result.details) for result in campaign.failed] == []
-    assert campaign.seeds == len(SEEDS) > 30
+    assert campaign.seeds == 40
     assert campaign.rerun == 4
     assert campaign.checks > 500_000
     assert len(never_reached(campaign.reached)) < len(SOMETIMES) // 2

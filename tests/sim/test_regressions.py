@@ -14,10 +14,10 @@ from meshd.jobs.states import JobStatus
 from meshd.power.spacecraft import SPACECRAFT
 from protocols.types import HOUR, MILLISECOND, MINUTE, SECOND
 from sim.engine.modelled_shards import HostExecutor
-from sim.fuzz.seed_run import run_seed
 from sim.scenario.actions import ClearDisk, FillDisk, Serve, Swallow
 from sim.scenario.workload import modelled_service_turn
 from sim.world import World, WorldOptions
+from tests.stored_scenarios import violation_in
 
 
 def test_a_node_sleeps_while_its_dial_is_under_way():
@@ -307,54 +307,55 @@ def test_a_blob_is_asked_for_again_as_soon_as_a_partition_has_healed():
 @pytest.mark.long
 def test_a_blob_that_is_claimed_again_during_a_commit_stays():
     """Guard against a release, held back by a commit, that removes a blob in renewed use."""
-    assert run_seed(309).violated == ""
+    assert violation_in("blob-claimed-during-commit") == ""
 
 
 @pytest.mark.long
 @pytest.mark.parametrize(
-    "seed",
+    "scenario",
     [
-        pytest.param(485, id="a node becomes whole during a partition"),
-        pytest.param(581, id="a roll call is on its way at the end"),
-        pytest.param(668, id="a standby is between two contacts at the end"),
-        pytest.param(1205, id="a node closes a link while it meets its neighbourhood"),
-        pytest.param(2048, id="the report of a lost packet waits for a commit that fails"),
-        pytest.param(4884, id="a link state is lost just before the end"),
+        "whole-during-partition",
+        "roll-call-at-the-end",
+        "standby-between-contacts",
+        "link-closed-while-meeting",
+        "loss-report-behind-failed-commit",
+        "link-state-lost-at-the-end",
     ],
 )
-def test_no_invariant_fails_when(seed):
-    assert run_seed(seed).violated == ""
+def test_no_invariant_fails_in_a_healthy_mesh(scenario):
+    """Guard against false alarms of the simulator and its invariants."""
+    assert violation_in(scenario) == ""
 
 
 @pytest.mark.long
 def test_a_coordinator_that_is_restored_from_a_backup_joins_its_jobs_group():
     """Guard against it founding a second group, which replaces its replica of the first."""
-    assert run_seed(1843).violated == ""
+    assert violation_in("coordinator-restored-from-backup") == ""
 
 
 @pytest.mark.long
 def test_a_removed_guardian_keeps_no_checkpoint():
     """Guard against it pinning one that was announced just before its removal."""
-    assert run_seed(2015).violated == ""
+    assert violation_in("removed-guardian-checkpoint") == ""
 
 
 @pytest.mark.long
 def test_a_lease_ends_soon_after_the_link_to_its_holder_has_recovered():
     """Guard against a lost offer that waits for a contact which is no longer needed."""
-    assert run_seed(2839).violated == ""
+    assert violation_in("lease-after-link-recovery") == ""
 
 
 @pytest.mark.long
 def test_a_delayed_message_does_not_bring_a_stopped_model_back():
-    assert run_seed(3100).violated == ""
+    assert violation_in("stopped-model-delayed-message") == ""
 
 
 @pytest.mark.long
 def test_a_suspect_is_not_declared_dead_because_its_outage_begins():
-    assert run_seed(3333).violated == ""
+    assert violation_in("suspect-whose-outage-begins") == ""
 
 
 @pytest.mark.long
 def test_a_stage_does_not_resume_from_a_checkpoint_of_another_input():
     """Guard against resuming after the stage before it has run again, with another output."""
-    assert run_seed(4072).violated == ""
+    assert violation_in("checkpoint-of-another-input") == ""
