@@ -476,10 +476,10 @@ class LazyWorld(World):
         """Start those of some sites that are dead. One that has never been whole stays dormant."""
         for site in np.asarray(sites, np.int64).tolist():
             host = self._by_site.get(site)
-            if self.fleet.alive[site]:
+            if self.fleet.alive[site] or (host is not None and host.name in self.destroyed):
                 continue
             self.fleet.alive[site] = True
-            if host is not None and host.rows:
+            if host is not None and (host.rows or host.name in self._unconfigured):
                 self._start(host)
             elif host is not None:
                 host.is_dormant = True

@@ -27,6 +27,7 @@ from meshd.contacts.plan import ContactPlan
 from meshd.core import (
     BlobStored,
     CloseLink,
+    Effect,
     Event,
     FindPath,
     JobSubmitted,
@@ -35,6 +36,7 @@ from meshd.core import (
     OpenLink,
     PayloadOffered,
     PlanLoaded,
+    ReportJob,
     RosterLoaded,
     RunShard,
     SendFrame,
@@ -188,6 +190,12 @@ class World(Simulator):
         )
         self._packet_ids: dict[str, PacketIds] = {}
         self._roster: Roster | None = None
+        self._standing_links: dict[str, list[StandingLinkRequested]] = {}
+        """The standing links that each node has been told to keep, by node name."""
+        self._unconfigured: set[str] = set()
+        """The nodes that start late or with an empty disk, and are then told their links."""
+        self._shared_ids: set[JobId] = set()
+        """The job ids that have been used at more than one node."""
         self.authorities = CertificateAuthorities(seed, options.signatures, options.operators)
         self.medium = self._new_medium()
         self.links = self.link_layer_type(self, self.medium, options.heartbeat_ns)
@@ -284,7 +292,8 @@ class World(Simulator):
         self.start(name)
 
     def _start(self, host: Host) -> None:
-        assert host.node is None, f"{host.name} is up already"
+        if host.node is not None or host.name in self.destroyed:
+            return
         host.node = node = self._new_node(host)
         host.incarnation += 1
         if host.incarnation > 1:
@@ -299,6 +308,8 @@ class World(Simulator):
 
     def _first_events(self, host: Host, rows: tuple[tuple[str, bytes], ...]) -> Iterator[Event]:
         yield Started(rows, host.blobs.cids(), (host.address,))
+        if host.name in self._unconfigured:
+            yield from self._standing_links.get(host.name, ())
         if self.plan is None:
             return
         if self.options.roster == "all":
@@ -353,6 +364,22 @@ class World(Simulator):
         if self.checker:
             self.checker.on_killed(host)
 
+    def wipe(self, name: str) -> None:
+        """Crash a node and erase its database and blobs. It keeps its key, and stays down."""
+        host = self.hosts[name]
+        self.kill(name)
+        self.recorder.on_node_killed(packets_held_on(host.rows))
+        host.disk.rows = {}
+        self._executors[host.index].replace_store()
+        host.model_blobs.clear()
+        host.waived |= {"sequence", "jobs", "results", "custody"}
+        self._unconfigured.add(name)
+
+    def destroy(self, name: str) -> None:
+        """Lose a node and its disk permanently. Requests to start it again have no effect."""
+        self.wipe(name)
+        self.destroyed.add(name)
+
     # --- links ----------------------------------------------------------------------------------
 
     def connect(self, a: str, b: str, delay_ns: Duration = 5 * MILLISECOND) -> None:
@@ -362,7 +389,14 @@ class World(Simulator):
         near = self.hosts[a]
         far = self.hosts[b]
         self.medium.add_cable(near.index, far.index, delay_ns)
-        self.inject(near, StandingLinkRequested(far.id, far.address))
+        request = StandingLinkRequested(far.id, far.address)
+        self._standing_links.setdefault(a, []).append(request)
+        self.schedule(self.now, self._request_link, (near, request))
+
+    def _request_link(self, host: Host, request: StandingLinkRequested) -> None:
+        if host.incarnation == 0:
+            self._unconfigured.add(host.name)
+        self._arrive_from_outside(host, request)
 
     def partition(self, names: Iterable[str], *, one_way: bool = False) -> None:
         """Silently drop all frames between the named nodes and the other nodes, until `heal`.
@@ -384,7 +418,7 @@ class World(Simulator):
         self.medium.partitions.clear()
 
     def recover(self) -> None:
-        """End all faults, and restart every node that has crashed."""
+        """End all faults, and restart every node that has crashed and is not destroyed."""
         self.injector.recover()
 
     # --- requests of users ----------------------------------------------------------------------
@@ -455,19 +489,39 @@ class World(Simulator):
         self.inject(host, BlobStored(cid, len(data)))
         return cid
 
-    def submit(self, name: str, spec: JobSpec, blobs: Iterable[bytes] = ()) -> JobId:
+    def submit(self, name: str, spec: JobSpec, blobs: Iterable[bytes] = (), id: str = "") -> JobId:
         """Store `blobs` on the named node, submit a job there, and return the job's id.
 
         The daemon's API performs the same steps in the same order.
+
+        Args:
+            id: The id that the client chooses. If a job with this id has been submitted at another
+                node, the result is `ID@NODE`, which `job` and `recorder.jobs` accept as a key.
         """
         host = self.hosts[name]
         for data in blobs:
             self.store(name, data)
         self.introduce(host, [spec.sink or host.id, *spec.placement.nodes])
-        job = JobId(f"job-{len(self.recorder.jobs) + 1}")
-        self.recorder.jobs[job] = JobLog(job, host.id, self.now, len(spec.shards), spec.name)
+        job = JobId(id or f"job-{len(self.recorder.jobs) + 1}")
+        key = self.recorder.job_key(job, host.id)
+        log = JobLog(job, host.id, self.now, len(spec.shards), spec.name)
+        self.recorder.jobs.setdefault(key, log)
+        self._shared_ids.update([job] if key != job else [])
         self.inject(host, JobSubmitted(job, msgspec.msgpack.encode(spec)))
-        return job
+        return key
+
+    def _record(self, host: Host, effect: Effect) -> None:
+        if not isinstance(effect, ReportJob):
+            super()._record(host, effect)
+            return
+        recorder = self.recorder
+        log = recorder.jobs.get(effect.job)
+        if log is not None and host.node is not None and log.job in self._shared_ids:
+            is_answer = effect.what in ("accepted", "refused")
+            view = None if is_answer else host.node.scheduler.find(effect.job)
+            origin = view.row.home if view and view.row.home else host.id
+            log = recorder.jobs.get(recorder.job_key(effect.job, origin), log)
+        recorder.record_report(log, effect, self.now)
 
     def serve(self, name: str, service: str, turn: JobSpec, program: bytes, *rhythm: int) -> None:
         """Store a service's program on the named node, and make that node manage the service.
@@ -483,6 +537,9 @@ class World(Simulator):
 
     def job(self, job: JobId) -> JobView | None:
         """Return the job's state at its leader, or else at a replica; None if no node has it."""
+        log = self.recorder.jobs.get(job)
+        if log is not None and log.job in self._shared_ids:
+            return job_view(self.hosts.values(), log.job, log.node)
         return job_view(self.hosts.values(), job)
 
     def at(self, instant: Instant, action: Callable[[], None]) -> None:
@@ -539,9 +596,10 @@ def submit_job(world: World, asked: Submit, guardians: int = 0) -> JobId:
     """Submit the simulated job that a `Submit` describes; return its key in `world.recorder.jobs`.
 
     Args:
-        guardians: Number of nodes that replicate the job's state; 0 for the default.
+        guardians: Number of nodes that replicate the job's state; 0 for what `asked` says.
     """
     files = each_job_file(world.seed, asked, len(world.recorder.jobs))
     *inputs, model = (world.store(asked.source, data) for data in files)
     spec = modelled_job(asked, world.host(asked.sink).id, inputs, model)
-    return world.submit(asked.source, msgspec.structs.replace(spec, guardians=guardians))
+    spec = msgspec.structs.replace(spec, guardians=guardians or asked.guardians)
+    return world.submit(asked.source, spec, id=asked.id)

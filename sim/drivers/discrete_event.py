@@ -10,6 +10,7 @@ import hashlib
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import contextmanager
 from copy import copy
+from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeVar
 
 import msgspec
@@ -22,7 +23,9 @@ from meshd.sky import parse_duration
 from protocols.errors import InputError
 from protocols.outage import PlannedOutage
 from protocols.types import Instant
+from sim.drivers.job_client import JobClient
 from sim.drivers.mesh import Mesh
+from sim.drivers.mesh_operator import MeshOperator
 from sim.drivers.packet_worlds import PacketWorld, PathWorld, PlannedCensus, PlannedWorld, packet_of
 from sim.engine.planned_links import is_predictable
 from sim.engine.trace import TraceSink
@@ -36,6 +39,7 @@ from sim.scenario.actions import (
     Action,
     Announce,
     ApplicationAction,
+    Destroy,
     Heal,
     Kill,
     NodeSelector,
@@ -50,7 +54,7 @@ from sim.scenario.actions import (
     Serve,
     Settled,
     Start,
-    Submit,
+    Wipe,
 )
 from sim.scenario.dishes import dishes_of
 from sim.scenario.driver_support import check_unannounced
@@ -61,7 +65,7 @@ from sim.scenario.schedule import schedule_of
 from sim.scenario.schema import Mode, Scenario
 from sim.scenario.topology import PLAN_MARGIN_NS, Topology, roster_of
 from sim.scenario.workload import busiest_holder, modelled_service_turn
-from sim.world import World, WorldOptions, post_letter, submit_job
+from sim.world import World, WorldOptions, post_letter
 
 if TYPE_CHECKING:
     from sim.drivers.application_users import ApplicationUsers
@@ -94,15 +98,20 @@ class NodeMesh:
         """Names of the nodes at which `serve` actions have started services."""
         self._traffic = TrafficSampler(scenario.start)
         self._out: set[str] = set()
+        self._job_client = JobClient(world)
+        self._operator = MeshOperator(world)
         self._table: dict[type, Callable[[Any], str | None]] = {
             Send: self._send,
             Ping: self._send,
             Post: self._post,
-            Submit: self._submit,
+            **self._job_client.table,
+            **self._operator.table,
             Serve: self._serve,
             Start: lambda action: self.world.start(*as_names(action.nodes)),
             Kill: self._kill,
             Restart: lambda action: self._each(action.nodes, self._restart),
+            Destroy: lambda action: self._each(action.nodes, self.world.destroy),
+            Wipe: lambda action: self._each(action.nodes, self.world.wipe),
             Partition: self._partition,
             Heal: self._heal,
             Outage: self._outage,
@@ -157,8 +166,8 @@ class NodeMesh:
             packets=packets,
             letters=tuple(map(copy, recorder.letters.values())),
             jobs=tuple(
-                job_outcome(log, world.job(log.job), world.name_of)
-                for log in recorder.jobs.values()
+                job_outcome(replace(log, job=key), world.job(key), world.name_of)
+                for key, log in recorder.jobs.items()
             ),
             samples=(*self._samples, *link_totals(world.links.all_links, self._name, world.now)),
             counters={
@@ -197,9 +206,6 @@ class NodeMesh:
             self.world, action.source, action.destination, body, action.stream, lifetime
         )
 
-    def _submit(self, action: Submit) -> str:
-        return submit_job(self.world, action)
-
     def _serve(self, action: Serve) -> None:
         turn, program = modelled_service_turn(self.seed, action)
         rhythm = (parse_duration(action.every), action.turns)
@@ -233,6 +239,7 @@ class NodeMesh:
     def _recover(self, action: Recover) -> None:
         self._out.clear()
         self.world.recover()
+        self._operator.recover()
         if self.users:
             self.users.recovered_at = self.now
 

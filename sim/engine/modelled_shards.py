@@ -20,12 +20,15 @@ from protocols.cid import cid_of
 from protocols.errors import InputError, MeshError
 from protocols.jobspec import JobSpec
 from protocols.types import Cid, Duration, JobId
-from sim.engine.host import Host
+from sim.engine.host import Host, MemoryBlobStore
 from sim.engine.random_streams import random_fraction
 from sim.engine.simulator import Simulator
 
 CHECKPOINT_BYTES_MAX = 1_024
 """Maximum number of bytes read from a modelled checkpoint, which is always much smaller."""
+
+VARYING = ("varying",)
+"""The command of a modelled shard whose output is different in every run."""
 
 PostEvent = Callable[[Event], None]
 
@@ -184,6 +187,12 @@ class HostExecutor(ModelledExecutor):
         self._simulator = simulator
         self._upsets_per_h = upsets_per_h
 
+    def replace_store(self) -> None:
+        """Give the host an empty blob store, as after the loss of its disk."""
+        store = MemoryBlobStore()
+        store.keeps_released = self.host.blobs.keeps_released
+        self._blobs = self.host.blobs = store
+
     def speed_of(self, shard: RunShard) -> float:
         return self.host.speed * self.host.speed_factor * shard.speed
 
@@ -196,10 +205,23 @@ class HostExecutor(ModelledExecutor):
         output = modelled_output(shard)
         mark = self.host.result_corruption or self._radiation_upset(shard, took_ns)
         if not mark or self.host.blobs.full:
-            return output
+            return self._varied(shard, output)
         self._simulator.sometimes("a shard put out a wrong result")
         self._simulator.recorder.falsified.add(JobId(shard.run.partition("/")[0]))
         return hashlib.blake2b(output + mark.encode()).digest()
+
+    def _varied(self, shard: RunShard, output: bytes) -> bytes:
+        """Return a correct run's output, and record which expected output it is equivalent to."""
+        simulator = self._simulator
+        equivalents = simulator.recorder.equivalents
+        inputs = tuple(equivalents.get(cid, cid) for cid in shard.inputs)
+        if shard.command == VARYING:
+            output += f"{self.host.name}/{shard.run}/{simulator.now}".encode()
+        elif inputs == tuple(shard.inputs):
+            return output
+        expected = modelled_output(ShardInputs(shard.kind, shard.model, inputs, shard.command))
+        equivalents[cid_of(output)] = cid_of(expected)
+        return output
 
     def _radiation_upset(self, shard: RunShard, took_ns: Duration) -> str:
         """Decide whether radiation corrupted a run, and return a salt for its wrong output.
@@ -220,7 +242,7 @@ class ShardCheckpoint(msgspec.Struct, frozen=True, array_like=True):
     """The saved state of a modelled shard."""
 
     output: bytes
-    """The shard's eventual output, which identifies the shard that the checkpoint belongs to."""
+    """A hash of the program and of the inputs from which the checkpoint was made."""
     done_ns: Duration
     """The work completed so far, as run time on a machine of speed 1."""
 

@@ -33,7 +33,7 @@ from meshd.core import (
     TimerFired,
 )
 from meshd.core.commits import split_commit
-from protocols.types import SECOND, Duration, Instant, JobId, NodeId, PacketId
+from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId, PacketId
 from sim.engine.event_queue import CalendarQueue, Callback, EventQueue
 from sim.engine.host import Commit, EventBacklog, Host
 from sim.engine.medium import Link, LinkChannel, Transmission
@@ -70,6 +70,8 @@ class Recorder(Protocol):
     """The packets that black-hole nodes have dropped."""
     falsified: set[JobId]
     """The jobs for which some shard has produced a wrong result."""
+    equivalents: dict[Cid, Cid]
+    """The expected output that each correct output of a job with varying outputs stands for."""
 
     def record(self, effect: Effect | Event, now: Instant) -> None: ...
     def on_packet_sent(self, frame: bytes, queued_ns: Duration, sending_ns: Duration) -> None: ...
@@ -113,6 +115,10 @@ class Simulator(ABC):
         self.hosts: dict[str, Host] = {}
         self.hosts_by_index: list[Host] = []
         self._hosts_by_id: dict[NodeId, Host] = {}
+        self.destroyed: set[str] = set()
+        """The names of the hosts that are permanently lost, and never start again."""
+        self.revoked: set[str] = set()
+        """The names of the hosts whose certificates have been revoked."""
         self.recorder = recorder
         self.checker = checker
         self.queue: EventQueue = CalendarQueue() if queue is None else queue

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable, Sequence
+from typing import TypeAlias
 
 import protocols
 from meshd.core import (
@@ -44,6 +45,9 @@ from sim.invariants.membership import DetectorAccuracy
 from sim.invariants.packets import CustodyConservation, message_tag
 from sim.outcomes.recorder import OutcomeRecorder
 
+JobIdentity: TypeAlias = tuple[JobId, NodeId | None, Instant]
+"""A job's id, origin and time of submission. Different jobs may have the same id."""
+
 REFUSALS = ("refused", "replaced", "failed", "cancelled", "starved")
 """The kinds of job report that describe a failure, and so must carry an error code."""
 
@@ -70,8 +74,10 @@ class InvariantChecker:
         self._ever: set[tuple[int, LinkId]] = set()
         self._links: dict[int, list[LinkId]] = {}
         """The links that each host has had since it last started."""
-        self._delivered: dict[tuple[JobId, int], str] = {}
-        self._ended: dict[JobId, str] = {}
+        self._delivered: dict[tuple[JobIdentity, int], str] = {}
+        self._ended: dict[JobIdentity, str] = {}
+        self._identities: dict[tuple[int, JobId], JobIdentity] = {}
+        """The job that each id meant when a host last made a report about it."""
         self._free_at: dict[tuple[LinkId, int], Instant] = {}
         self._message: LinkMessage | None = None
         self._now: Instant = 0
@@ -138,6 +144,12 @@ class InvariantChecker:
         for check in self._after_event:
             check(host, event, self._message, effects, local_time)
         self.checks += len(self._invariants) + 1
+        for effect in effects:
+            if type(effect) is ReportJob and host.node is not None:
+                job = host.node.scheduler.coordinator.store.jobs.get(effect.job)
+                if job is not None:
+                    identity = (job.name, job.row.home, job.row.submitted_at)
+                    self._identities[host.index, job.name] = identity
 
     def on_frame_sent(self, link: Link, side: int, size: int, ride: Transmission) -> None:
         """Check that the frames in one direction of a link leave in sequence, within its
@@ -204,24 +216,23 @@ class InvariantChecker:
                 require(code != "", "every refusal has a code", effect)
             case ReportJob():
                 if "jobs" not in host.waived:
-                    self._report(effect)
+                    self._report(host, effect)
 
-    def _report(self, report: ReportJob) -> None:
+    def _report(self, host: Host, report: ReportJob) -> None:
         if report.what in REFUSALS:
             require(report.code != "", "every refusal has a code", report)
         if report.what == "refused":
             return
+        job = self._identities.get((host.index, report.job), (report.job, None, 0))
         if report.what == "redirected":  # the sink was lost, so its results are delivered again
-            self._delivered = {
-                key: what for key, what in self._delivered.items() if key[0] != report.job
-            }
+            self._delivered = {key: what for key, what in self._delivered.items() if key[0] != job}
         if report.what == "delivered" and report.shard is not None:
-            key = (report.job, report.shard)
+            key = (job, report.shard)
             require(key not in self._delivered, "a shard is delivered once", report)
             self._delivered[key] = report.what
         if report.what in FINAL_STATUSES:
-            require(report.job not in self._ended, "a job ends once", report)
-            self._ended[report.job] = report.what
+            require(job not in self._ended, "a job ends once", report)
+            self._ended[job] = report.what
 
 
 def _decoded(frame: bytes) -> LinkMessage | None:

@@ -254,12 +254,16 @@ class FailureIsolation(Invariant):
 
 
 class CheckpointOwnership(Invariant):
-    """Checks that a shard resumes only from a checkpoint that the same shard has saved."""
+    """Checks that a shard resumes only from a checkpoint that it has saved with the same inputs."""
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._saved: dict[Cid, set[str]] = {}
         """The shards (job id and shard number) that saved each checkpoint, keyed by its CID."""
+        self._inputs: dict[tuple[NodeId, str], tuple[Cid, ...]] = {}
+        """The inputs of each run that may save checkpoints, by (node, run id)."""
+        self._made_from: dict[Cid, tuple[Cid, ...]] = {}
+        """The inputs from which each checkpoint was made, keyed by its CID."""
 
     def after_event(
         self,
@@ -271,11 +275,16 @@ class CheckpointOwnership(Invariant):
     ) -> None:
         if isinstance(event, ShardCheckpointed):
             self._saved.setdefault(event.state, set()).add(event.run.rpartition("/")[0])
+            self._made_from.setdefault(event.state, self._inputs[host.id, event.run])
 
     def on_effect(self, host: Host, effect: Effect) -> None:
+        if isinstance(effect, RunShard) and effect.checkpoint_ns:
+            self._inputs[host.id, effect.run] = effect.inputs
         if isinstance(effect, RunShard) and effect.state is not None:
             own = effect.run.rpartition("/")[0] in self._saved.get(effect.state, ())
             require(own, "a shard resumes only from its own checkpoint", host.name, effect.run)
+            same = self._made_from[effect.state] == effect.inputs
+            require(same, "a checkpoint is used only with its own inputs", host.name, effect.run)
             self.reached["a shard went on from what it had saved"] += 1
 
 

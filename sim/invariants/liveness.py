@@ -56,11 +56,14 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder) -> None:
     """
     for host in simulator.hosts.values():
         require(
-            host.node is not None or host.incarnation == 0 or host.is_dormant,
+            host.node is not None
+            or host.incarnation == 0
+            or host.is_dormant
+            or host.name in simulator.destroyed,
             "every crashed node has restarted",
             host.name,
         )
-    living = [host for host in simulator.hosts.values() if host.node is not None]
+    living = living_hosts(simulator)
     graph = _links(simulator, living)
     if any(host.config.lattice for host in living):
         _neighbourhoods(simulator, graph)
@@ -84,8 +87,14 @@ def check_liveness(simulator: Simulator, recorder: OutcomeRecorder) -> None:
             _delivered(simulator, name, letter)
     for log in recorder.jobs.values():
         if log.reports["accepted"]:
-            view = job_view(simulator.hosts.values(), log.job)
+            view = job_view(living, log.job, log.node)
             _done(simulator, view, log, log.job in recorder.falsified)
+
+
+def living_hosts(simulator: Simulator) -> list[Host]:
+    """Return the hosts that run a node and whose certificates have not been revoked."""
+    running = (host for host in simulator.hosts.values() if host.node is not None)
+    return [host for host in running if host.name not in simulator.revoked]
 
 
 def _node(host: Host) -> Node:
@@ -141,7 +150,7 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
 
 def settled_links(simulator: Simulator, age_ns: Duration) -> nx.DiGraph:
     """Return the graph of the cables, and of the links whose contact is older than `age_ns`."""
-    graph = _links(simulator, [host for host in simulator.hosts.values() if host.node is not None])
+    graph = _links(simulator, living_hosts(simulator))
     for here, there in list(graph.edges):
         contact = _contact(simulator, simulator.hosts[here], simulator.hosts[there])
         if contact is not None and simulator.now - contact.begin <= age_ns:
@@ -419,19 +428,22 @@ def _done(simulator: Simulator, view: JobView | None, log: JobLog, falsified: bo
     owner = simulator.host_of(log.node)
     name = log.job
     assert owner is not None
-    if "jobs" in owner.waived:
+    if "jobs" in owner.waived or log.is_forgotten:
         return
     require(view is not None, "no accepted job is lost", name)
     assert view is not None
     require(view.row.status is not JobStatus.RUNNING, "an accepted job ends", name, view)
+    if view.row.status is JobStatus.CANCELLED and log.is_cancel_requested:
+        return
     if view.row.status is not JobStatus.COMPLETED:
         disk = any("disk" in host.waived for host in simulator.hosts.values())
         require(disk, "an accepted job is completed", name, view.row.code, view)
         return
     sink = simulator.host_of(view.sink)
     assert sink is not None
+    equivalents = simulator.recorder.equivalents
     unchecked = _unchecked(view) if falsified else set()
-    results = _node(sink).scheduler.sink.view().get(view.job, {})
+    results = sink.node.scheduler.sink.view().get(view.job, {}) if sink.node else {}
     taken = {taken for shard in view.row.spec.shards for taken in shard.takes}
     for shard, expected in zip(
         view.shards[: view.size], expected_outputs(view.row.spec), strict=True
@@ -439,14 +451,15 @@ def _done(simulator: Simulator, view: JobView | None, log: JobLog, falsified: bo
         # An intermediate shard may end without an output, once its consumers are delivered.
         if shard.index in taken or shard.index in unchecked:
             continue
-        right = shard.row.output == expected
+        output = shard.row.output
+        right = output is not None and equivalents.get(output, output) == expected
         require(right, "a result is correct for its inputs", name, shard)
         if "results" in sink.waived:
             continue
         kept = results.get(shard.index)
         require(kept is not None, "every result is at its sink", name, shard.index)
         assert kept is not None
-        require(kept.output == expected, "one shard has one result", name, shard.index)
+        require(kept.output == output, "one shard has one result", name, shard.index)
         whole = sink.blobs.get(kept.output) is not None
         require(whole, "every result's blob is stored at its sink", name, shard.index)
 

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from typing import TypeAlias
 
 from meshd.core import Effect, Event
+from meshd.jobs.replicated_rows import JOB_KEY
 from meshd.replication.raft import RaftNode
 from meshd.replication.state import StateVersion
 from protocols import LinkMessage
@@ -13,6 +15,9 @@ from protocols.record import Verifier
 from protocols.types import Instant, JobId, NodeId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, require
+
+Group: TypeAlias = tuple[JobId, bytes | None]
+"""A Raft group, as its job's id and first row. Different jobs may have the same id."""
 
 
 class ReplicationSafety(Invariant):
@@ -24,8 +29,8 @@ class ReplicationSafety(Invariant):
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._seen: dict[tuple[int, JobId], tuple[StateVersion, int]] = {}
-        self._leaders: dict[tuple[JobId, int], NodeId] = {}
-        self._settled: dict[JobId, dict[str, tuple[StateVersion, bytes]]] = {}
+        self._leaders: dict[tuple[Group, int], NodeId] = {}
+        self._settled: dict[Group, dict[str, tuple[StateVersion, bytes]]] = {}
         self._forgetful: set[NodeId] = set()
         """Nodes whose disk was rolled back. Groups in which such a node votes are not checked."""
 
@@ -52,11 +57,12 @@ class ReplicationSafety(Invariant):
 
     def _leads(self, host: Host, name: JobId, register: RaftNode) -> None:
         held = register.hard_state.held
-        leader = self._leaders.setdefault((name, held.term), host.id)
+        group = (name, register.rows.get(f"{JOB_KEY}0"))
+        leader = self._leaders.setdefault((group, held.term), host.id)
         require(leader == host.id, "each term of a job has one leader", name, held, host.name)
         if not register.is_committed:
             return
-        known = self._settled.setdefault(name, {})
+        known = self._settled.setdefault(group, {})
         for key, (since, value) in known.items():
             kept = since > held or register.rows.get(key) == value
             require(kept, "a committed row never changes", host.name, name, key, held)

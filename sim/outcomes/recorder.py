@@ -31,7 +31,7 @@ from meshd.node import Node
 from meshd.routing.router import Router
 from protocols.forward import Packet
 from protocols.receipt import SignedReceipt, read_receipt
-from protocols.types import Duration, Instant, JobId, NodeId, PacketId
+from protocols.types import Cid, Duration, Instant, JobId, NodeId, PacketId
 from sim.engine.host import Host
 from sim.outcomes.outcome import JobEvent, JobOutcome, LetterOutcome, PacketOutcome, ShardOutcome
 
@@ -55,6 +55,7 @@ class OutcomeRecorder:
         self._name_of = name_of
         self.sent: dict[PacketId, PacketOutcome] = {}
         self.jobs: dict[JobId, JobLog] = {}
+        """The log of each job by its id, or by `ID@NODE` if another origin used that id first."""
         self.letters: dict[PacketId, LetterOutcome] = {}
         self.kept_letters: set[PacketId] = set()
         """Letters that their senders have stored on disk, and which must now arrive or expire."""
@@ -67,6 +68,8 @@ class OutcomeRecorder:
         """Packets that were in the custody of a node when that node was killed."""
         self.falsified: set[JobId] = set()
         """Jobs in which at least one shard has produced a wrong result."""
+        self.equivalents: dict[Cid, Cid] = {}
+        """The expected output that each correct output of a job with varying outputs stands for."""
         self.failures: tuple[str, ...] = ()
         """The first error message of a user-written rule; empty if it never failed."""
         self.repeated = 0
@@ -88,7 +91,7 @@ class OutcomeRecorder:
                 if code == "packet-dropped":
                     self._lost(PacketId(str(fields["packet"])), str(fields["code"]))
             case ReportJob():
-                self._report(effect, now)
+                self.record_report(self.jobs.get(effect.job), effect, now)
             case LetterKept(letter=letter):
                 self.kept_letters.add(letter)
             case LetterSettled(letter=letter, code=code):
@@ -127,8 +130,14 @@ class OutcomeRecorder:
         if sent is not None:
             sent.lost = sent.lost or code
 
-    def _report(self, report: ReportJob, now: Instant) -> None:
-        log = self.jobs.get(report.job)
+    def job_key(self, job: JobId, origin: NodeId) -> JobId:
+        """Return the key in `jobs` of the job that is submitted at `origin` with this id."""
+        first = self.jobs.get(job)
+        is_first = first is None or first.node == origin
+        return job if is_first else JobId(f"{job}@{self._name_of(origin)}")
+
+    def record_report(self, log: JobLog | None, report: ReportJob, now: Instant) -> None:
+        """Add a report to the log of its job. The jobs of services have no log."""
         if log is None:
             return
         log.reports[report.what] += 1
@@ -169,6 +178,10 @@ class JobLog:
     steps: list[tuple[Instant, ReportJob]] = field(default_factory=list)
     """The job's first `STEPS_MAX` progress reports, each with its time."""
     ended_at: Instant | None = None
+    is_cancel_requested: bool = False
+    """Whether a client has asked the job's coordinator to cancel it."""
+    is_forgotten: bool = False
+    """Whether a client has asked the job's origin to delete it."""
 
 
 def job_outcome(log: JobLog, view: JobView | None, name_of: NameOf) -> JobOutcome:
@@ -210,11 +223,19 @@ def _energy(signed: SignedReceipt | None) -> tuple[float | None, float | None]:
     return receipt.energy_j, receipt.battery_j
 
 
-def job_view(hosts: Iterable[Host], job: JobId) -> JobView | None:
-    """Return a job's state at its leader, or else at a replica; None if no running node has it."""
+def job_view(hosts: Iterable[Host], job: JobId, origin: NodeId | None = None) -> JobView | None:
+    """Return a job's state at its leader, or else at a replica; None if no running node has it.
+
+    Args:
+        origin: The node at which the job was submitted, to tell apart jobs with the same id.
+    """
+
+    def matching(views: Iterable[JobView | None]) -> list[JobView]:
+        return [view for view in views if view and origin in (None, view.row.home)]
+
     schedulers = [host.node.scheduler for host in hosts if host.node]
-    led = [view for s in schedulers if (view := s.coordinator.find(job))]
-    kept = [view for s in schedulers if (view := s.replicator.find(job))] if not led else []
+    led = matching(scheduler.coordinator.find(job) for scheduler in schedulers)
+    kept = [] if led else matching(scheduler.replicator.find(job) for scheduler in schedulers)
     # With two leaders, one is partitioned and cannot end the job, so prefer a view that has ended.
     return min(led or kept, key=lambda view: view.row.status is JobStatus.RUNNING, default=None)
 

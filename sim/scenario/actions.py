@@ -23,6 +23,9 @@ LetterSize: TypeAlias = Annotated[int, Meta(ge=0, le=LETTER_BYTES_MAX)]
 FileSize: TypeAlias = Annotated[int, Meta(ge=1, le=1 << 26)]
 Positive: TypeAlias = Annotated[float, Meta(gt=0)]
 
+JOB_ID = r"\A([A-Za-z0-9][A-Za-z0-9._-]{0,39})?\Z"
+"""Pattern of the job ids that a daemon accepts from a client, or of the empty string."""
+
 
 class _Action(
     msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True, tag_field="do"
@@ -102,11 +105,36 @@ class Submit(_Action, frozen=True, kw_only=True, tag="submit"):
     """Policy for verifying results by redundant execution: none, dup, spot:0.1 or vote:3."""
     checkpoint_s: Annotated[float, Meta(ge=0)] = 0.0
     """Interval between a shard's checkpoints, in seconds; 0 disables checkpoints."""
+    id: Annotated[str, Meta(pattern=JOB_ID)] = ""
+    """The id that the client chooses for the job. If empty, jobs are numbered from `job-1`."""
+    guardians: Literal[0, 1, 3, 5, 7] = 0
+    """Number of nodes that replicate the job; 0 for the default."""
+    varying: bool = False
+    """Whether each run of a first-stage shard has a different output, as if it were random."""
 
     @property
     def shards_in_all(self) -> int:
         """Total number of shards in all stages, including the gather shard."""
         return self.shards * self.stages + self.gather
+
+
+class _JobAction(_Action, frozen=True, kw_only=True):
+    """Base class of a client's requests about a job that has been submitted."""
+
+    job: str = "job"
+    """The job's id or name. If several jobs have it, the request is about the first."""
+
+
+class Cancel(_JobAction, frozen=True, kw_only=True, tag="cancel"):
+    """An action that cancels a running job at the node that coordinates it at that time."""
+
+
+class Retry(_JobAction, frozen=True, kw_only=True, tag="retry"):
+    """An action that starts the next attempt at a failed or cancelled job, at its origin."""
+
+
+class Forget(_JobAction, frozen=True, kw_only=True, tag="forget"):
+    """An action that deletes a job that has ended, and its results, from its origin."""
 
 
 class Serve(_Action, frozen=True, kw_only=True, tag="serve"):
@@ -160,6 +188,8 @@ class StopModel(_Action, frozen=True, kw_only=True, tag="stop-model"):
     """An action that stops a served model at the node that controls it at that time."""
 
     name: str = "model"
+    source: str = msgspec.field(name="from", default="")
+    """The node at which the model is stopped instead, or "" for its controller."""
 
 
 class Infer(_Action, frozen=True, kw_only=True, tag="infer"):
@@ -183,6 +213,12 @@ class Start(_NodeAction, frozen=True, kw_only=True, tag="start"):
     """An action that starts nodes which the scenario lists in `node.asleep`."""
 
 
+class Bootstrap(_NodeAction, frozen=True, kw_only=True, tag="bootstrap"):
+    """An action that gives running nodes two bootstrap addresses of the node `to`."""
+
+    destination: str = msgspec.field(name="to")
+
+
 class Kill(_TemporaryNodeAction, frozen=True, kw_only=True, tag="kill"):
     """A fault that crashes nodes, which lose all state that is not on disk.
 
@@ -202,6 +238,40 @@ class Restart(_NodeAction, frozen=True, kw_only=True, tag="restart"):
 
     The special node name `holder` selects the nodes of the most recent `kill`.
     """
+
+
+class Destroy(_NodeAction, frozen=True, kw_only=True, tag="destroy"):
+    """A fault that loses nodes permanently, with their disks. Nothing starts them again."""
+
+
+class Wipe(_TemporaryNodeAction, frozen=True, kw_only=True, tag="wipe"):
+    """A fault that crashes nodes and restarts them with an empty disk, but with the same key.
+
+    Their standing links are configured again, as their owners would do.
+    """
+
+    lasting: str = msgspec.field(name="for", default="1s")
+
+    def undo(self) -> Restart:
+        return Restart(nodes=self.nodes)
+
+
+class Revoke(_NodeAction, frozen=True, kw_only=True, tag="revoke"):
+    """An action with which operators revoke the certificates of the selected nodes for good.
+
+    The revocation is loaded at the first other node that is running, and spreads by gossip.
+    """
+
+
+class Drain(_TemporaryNodeAction, frozen=True, kw_only=True, tag="drain"):
+    """An action that makes nodes hand back their work and accept none, as `meshd drain` does."""
+
+    def undo(self) -> Undrain:
+        return Undrain(nodes=self.nodes)
+
+
+class Undrain(_NodeAction, frozen=True, kw_only=True, tag="undrain"):
+    """An action that makes drained nodes accept work again."""
 
 
 class Partition(_TemporaryNodeAction, frozen=True, kw_only=True, tag="partition"):
@@ -424,7 +494,7 @@ class Tell(_NodeAction, frozen=True, kw_only=True, tag="tell"):
 
 
 class Recover(_Action, frozen=True, kw_only=True, tag="recover"):
-    """An action that ends all faults and restarts all crashed nodes."""
+    """An action that ends all faults and drains, and restarts the crashed nodes that can return."""
 
 
 class Settled(_Action, frozen=True, kw_only=True, tag="settled"):
@@ -439,14 +509,23 @@ Action: TypeAlias = (
     | Ping
     | Post
     | Submit
+    | Cancel
+    | Retry
+    | Forget
     | Serve
     | OpenStream
     | ServeModel
     | StopModel
     | Infer
     | Start
+    | Bootstrap
     | Kill
     | Restart
+    | Destroy
+    | Wipe
+    | Revoke
+    | Drain
+    | Undrain
     | Partition
     | Heal
     | Outage
@@ -478,6 +557,8 @@ ApplicationAction: TypeAlias = OpenStream | ServeModel | StopModel | Infer
 
 TemporaryAction: TypeAlias = (
     Kill
+    | Wipe
+    | Drain
     | Partition
     | Outage
     | Cut
@@ -492,5 +573,5 @@ TemporaryAction: TypeAlias = (
 )
 """The faults that accept `for`. Each is ended by the action that its `undo` method returns."""
 
-FaultAction: TypeAlias = TemporaryAction | FailCommit | Tell
+FaultAction: TypeAlias = TemporaryAction | Destroy | Revoke | FailCommit | Tell
 """All actions that inject a fault. A scenario may not have one at or after `liveness.at`."""

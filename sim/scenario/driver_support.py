@@ -10,21 +10,31 @@ from sim.scenario.actions import (
     ApplicationAction,
     Backup,
     Behave,
+    Bootstrap,
+    Cancel,
     ClearDisk,
     Cut,
+    Destroy,
     Disturb,
+    Drain,
     FailCommit,
     Falsify,
     FillDisk,
+    Forget,
     Kill,
     Outage,
     Partition,
+    Retry,
+    Revoke,
     Rollback,
     Serve,
     Settled,
     Slow,
+    Submit,
     Swallow,
     Tell,
+    Undrain,
+    Wipe,
 )
 from sim.scenario.errors import ScenarioError
 from sim.scenario.schema import Scenario
@@ -38,6 +48,9 @@ _DISK = f"its daemons use real disks, into which it cannot inject faults{_HEAP}"
 _LIE = f"its daemons are honest: only modelled nodes can misbehave{_HEAP}"
 """The reason why drivers that run real daemons do not support Byzantine faults."""
 
+_REQUEST = f"its daemons take this request only through their control sockets{_HEAP}"
+"""The reason why drivers that run real daemons do not support the requests of operators."""
+
 _HEAP_ONLY: dict[type[Action], str] = {
     Slow: f"its daemons run at the speed of this computer{_HEAP}",
     FailCommit: _DISK,
@@ -45,6 +58,9 @@ _HEAP_ONLY: dict[type[Action], str] = {
     ClearDisk: _DISK,
     Backup: _DISK,
     Rollback: _DISK,
+    Wipe: _DISK,
+    Destroy: _DISK,
+    **dict.fromkeys((Cancel, Retry, Forget, Drain, Undrain, Revoke, Bootstrap), _REQUEST),
     Swallow: _LIE,
     Falsify: _LIE,
     Behave: _LIE,
@@ -63,6 +79,8 @@ def unsupported_reason(action: Action, driver: str) -> str:
     match action:
         case Kill(torn=True):
             return f"`torn` commits need a modelled disk{_HEAP}"
+        case Submit() if action.id or action.varying:
+            return f"`id` and `varying` need modelled clients and hosts{_HEAP}"
         case Partition(one_way=True) | Cut(one_way=True):
             return f"a TCP stream that is blocked one way carries nothing either way{_HEAP}"
         case Disturb() if driver == "real":
@@ -94,11 +112,12 @@ def check_supported(scenario: Scenario, driver: str) -> None:
     Raises:
         ScenarioError: For the first action that the driver does not support.
     """
-    for index, action in enumerate(scenario.timeline):
-        if reason := unsupported_reason(action, driver):
-            tag = action.__struct_config__.tag
-            message = f"the {driver} driver cannot {tag!r}: {reason}"
-            raise ScenarioError(message, f"timeline[{index}]")
+    for key in ("jobs", "timeline"):
+        for index, action in enumerate(getattr(scenario, key)):
+            if reason := unsupported_reason(action, driver):
+                tag = action.__struct_config__.tag
+                message = f"the {driver} driver cannot {tag!r}: {reason}"
+                raise ScenarioError(message, f"{key}[{index}]")
     if scenario.liveness is not None and (reason := unsupported_reason(Settled(), driver)):
         message = f"the {driver} driver cannot check that the mesh has recovered: {reason}"
         raise ScenarioError(message, "liveness")

@@ -24,6 +24,7 @@ from sim.scenario.actions import (
     Send,
     ServeModel,
     Settled,
+    StopModel,
     TemporaryAction,
 )
 from sim.scenario.draws import DRAWN_PLANE, drawn_pairs, drawn_plane
@@ -107,7 +108,7 @@ def resolve_nodes(action: Action, known: Sequence[str] | Sky, where: str = "") -
     changes: dict[str, object] = {}
     for field, key in (("source", "from"), ("destination", "to"), ("sink", "to")):
         name = getattr(action, field, None)
-        if name is not None:
+        if name is not None and (name or not isinstance(action, StopModel)):
             changes[field] = select_nodes(known, name, f"{where}.{key}")[0]
     if isinstance(action, Cut | Mend):
         changes["between"] = tuple(

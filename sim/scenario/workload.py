@@ -9,6 +9,7 @@ from meshd.jobs.states import JobView, Phase
 from protocols.cid import cid_of
 from protocols.jobspec import JobSpec, Limits, ShardSpec, StageSpec
 from protocols.types import Cid, NodeId
+from sim.engine.modelled_shards import VARYING
 from sim.engine.random_streams import random_stream
 from sim.engine.repeated_bytes import PATTERN_BYTES, RepeatedBytes
 from sim.scenario.actions import Serve, Submit
@@ -26,11 +27,13 @@ def job_files(seed: int, submit: Submit, number: int) -> tuple[list[bytes], byte
 def each_job_file(seed: int, submit: Submit, number: int) -> Iterator[bytes]:
     """Yield the input file of each shard and then the model file, for the run's `number`-th job.
 
-    The contents are pseudo-random, determined by the seed, and differ from file to file.
+    The contents are pseudo-random, determined by the seed, and differ from file to file. The files
+    of a job with a chosen id depend on its id and name, so that it can be submitted again.
     """
+    key = f"{submit.id}/{submit.name}" if submit.id else number
     for shard in range(submit.shards):
-        yield _file(seed, submit.input_bytes, number, shard)
-    yield _file(seed, submit.model_bytes, number, "model")
+        yield _file(seed, submit.input_bytes, key, shard)
+    yield _file(seed, submit.model_bytes, key, "model")
 
 
 def _file(seed: int, size: int, *key: int | str) -> bytes:
@@ -53,6 +56,7 @@ def modelled_job(submit: Submit, sink: NodeId, inputs: list[Cid], model: Cid) ->
         estimate_s=submit.estimate_s,
         limits=_limits(submit),
         verify=submit.verify,
+        guardians=submit.guardians,
     )
 
 
@@ -79,7 +83,7 @@ def _limits(submit: Submit) -> Limits:
 
 def _shards(submit: Submit, inputs: list[Cid]) -> tuple[ShardSpec, ...]:
     width = submit.shards
-    shards = [ShardSpec(cid) for cid in inputs]
+    shards = [ShardSpec(cid, VARYING if submit.varying else ()) for cid in inputs]
     for index in range(width, width * submit.stages):
         # A distinct command makes this shard's output differ from its predecessor's.
         shards.append(

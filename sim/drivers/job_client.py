@@ -1,0 +1,106 @@
+"""The simulated client that submits, cancels, retries and forgets jobs under the `heap` driver.
+
+It makes the checks of `meshd/daemon/handlers/jobs.py` first. A request that a daemon would refuse,
+or whose node is down, has no effect.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from meshd.core import JobCancelled, JobForgotten, JobRetried
+from meshd.jobs.attempts import RETRYABLE, next_attempt_id
+from meshd.jobs.states import JobStatus, JobView
+from meshd.names import did_you_mean
+from protocols.types import JobId
+from sim.engine.host import Host
+from sim.outcomes.recorder import JobLog
+from sim.scenario.actions import Cancel, Forget, Retry, Submit
+from sim.scenario.errors import ScenarioError
+from sim.scenario.workload import each_job_file
+from sim.world import World, submit_job
+
+
+class JobClient:
+    """Performs the timeline actions that are requests about jobs."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._submitted: dict[JobId, tuple[Submit, int]] = {}
+        """The action that submitted each job and the job's number, by its key in the recorder."""
+        self.table: dict[type, Callable[[Any], str | None]] = {
+            Submit: self._submit,
+            Cancel: self._cancel,
+            Retry: self._retry,
+            Forget: self._forget,
+        }
+        """The handler of each action type that the client can perform."""
+
+    def _submit(self, action: Submit) -> str:
+        number = len(self._world.recorder.jobs)
+        key = submit_job(self._world, action)
+        self._submitted.setdefault(key, (action, number))
+        return key
+
+    def _cancel(self, action: Cancel) -> None:
+        world = self._world
+        log = world.recorder.jobs[self._key_of(action.job)]
+        for host in world.hosts.values():
+            view = _latest_attempt(host, log)
+            if view is None or view.row.status is not JobStatus.RUNNING:
+                continue
+            if world.node(host.name).scheduler.coordinator.find(view.job) is not None:
+                key = world.recorder.job_key(view.job, log.node)
+                world.recorder.jobs.get(key, log).is_cancel_requested = True
+                world.inject(host, JobCancelled(view.job))
+                return
+
+    def _retry(self, action: Retry) -> str:
+        """Upload the job's files again, start its next attempt, and return that attempt's key."""
+        world = self._world
+        key = self._key_of(action.job)
+        log = world.recorder.jobs[key]
+        submit, number = self._submitted[key]
+        host = world.hosts[submit.source]
+        view = _latest_attempt(host, log)
+        attempt = next_attempt_id(view) if view and view.row.status in RETRYABLE else None
+        if view is None or attempt is None:
+            return ""
+        for data in each_job_file(world.seed, submit, number):
+            world.store(host.name, data)
+        key = world.recorder.job_key(attempt, host.id)
+        attempt_log = JobLog(attempt, host.id, world.now, log.shards, log.name)
+        world.recorder.jobs.setdefault(key, attempt_log)
+        world.inject(host, JobRetried(view.job))
+        return key
+
+    def _forget(self, action: Forget) -> None:
+        world = self._world
+        key = self._key_of(action.job)
+        log = world.recorder.jobs[key]
+        host = world.hosts[self._submitted[key][0].source]
+        view = _latest_attempt(host, log)
+        if view is not None and view.row.status is not JobStatus.RUNNING:
+            key = world.recorder.job_key(view.job, log.node)
+            world.recorder.jobs.get(key, log).is_forgotten = True
+            world.inject(host, JobForgotten(view.job))
+
+    def _key_of(self, job: str) -> JobId:
+        """Return the recorder's key of the first job that has this id or name.
+
+        Raises:
+            ScenarioError: If no such job has been submitted yet.
+        """
+        names = {submit.name: key for key, (submit, _) in reversed(self._submitted.items())}
+        keys = names | {key: key for key in self._submitted}
+        if job not in keys:
+            hint = did_you_mean(job, list(keys))
+            raise ScenarioError(f"no job with the id or name {job!r} has been submitted yet{hint}")
+        return keys[job]
+
+
+def _latest_attempt(host: Host, log: JobLog) -> JobView | None:
+    """Return the latest attempt at a job that a running node knows, but not one of a namesake."""
+    view = host.node.scheduler.latest_attempt(log.job) if host.node else None
+    return view if view is not None and view.row.home == log.node else None

@@ -1,0 +1,103 @@
+"""The simulated operator who configures, drains and revokes nodes under the `heap` driver."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from meshd.core import BootstrapAddressChanged, DrainChanged, Draining, RecordsLoaded
+from protocols.certificate import Revocations, decode_certificate
+from protocols.record import Record, Statement, sign
+from protocols.types import HOUR, SECOND, Instant, NodeId
+from sim.engine.host import Host
+from sim.engine.identity import signer_of
+from sim.scenario.actions import Bootstrap, Drain, Revoke, Undrain
+from sim.scenario.errors import ScenarioError
+from sim.scenario.node_selection import as_names
+from sim.world import World
+
+DRAIN_NS = 10 * SECOND
+"""Time for which a draining node keeps its running shards, as in `meshd/daemon/shutdown.py`."""
+
+REVOCATIONS_TTL_NS = 24_000 * HOUR
+"""Lifetime of a simulated list of revoked certificates, which no simulation reaches."""
+
+
+class MeshOperator:
+    """Performs the timeline actions `bootstrap`, `drain`, `undrain` and `revoke`."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._drained: dict[str, Instant] = {}
+        """The time at which each drained node's drain began, by node name."""
+        self._revoked: dict[str, set[int]] = {}
+        """The serial numbers that each certificate authority has revoked, by its id."""
+        self._lists: dict[str, Record] = {}
+        """The newest signed revocation list of each certificate authority, by its id."""
+        self.table: dict[type, Callable[[Any], None]] = {
+            Bootstrap: self._bootstrap,
+            Drain: self._drain,
+            Undrain: self._undrain,
+            Revoke: self._revoke,
+        }
+        """The handler of each action type that the operator can perform."""
+
+    def recover(self) -> None:
+        """End all drains, and publish the revocations again in case a fault has lost them."""
+        self._undrain(Undrain(nodes=tuple(self._drained)))
+        if self._lists:
+            self._world.call_after(0, self._publish)
+
+    def _bootstrap(self, action: Bootstrap) -> None:
+        world = self._world
+        seed = world.host(action.destination)
+        for host in map(world.host, as_names(action.nodes)):
+            for address in (seed.address, f"{seed.address}/second") if host is not seed else ():
+                world.inject(host, BootstrapAddressChanged(seed.id, address))
+
+    def _drain(self, action: Drain) -> None:
+        world = self._world
+        for name in as_names(action.nodes):
+            host = world.host(name)
+            self._drained[name] = world.now
+            world.inject(host, DrainChanged(drained=True))
+            world.inject(host, Draining(world.now + DRAIN_NS))
+            world.call_after(DRAIN_NS, self._hand_back, host, world.now)
+
+    def _hand_back(self, host: Host, began_at: Instant) -> None:
+        """Make a node that is still drained return the shards that have not finished."""
+        if self._drained.get(host.name) == began_at and host.node and host.node.is_drained:
+            self._world.deliver(host, Draining(0))
+
+    def _undrain(self, action: Undrain) -> None:
+        for name in as_names(action.nodes):
+            self._drained.pop(name, None)
+            self._world.inject(self._world.host(name), DrainChanged(drained=False))
+
+    def _revoke(self, action: Revoke) -> None:
+        world = self._world
+        for host in map(world.host, as_names(action.nodes)):
+            if host.config.trust.certificate is None:
+                raise ScenarioError("only certified nodes can be revoked: set node.operators")
+            certificate = decode_certificate(host.config.trust.certificate)
+            if host.name not in world.revoked:
+                world.revoked.add(host.name)
+                self._add_to_list(NodeId(certificate.operator), certificate.serial)
+        self._publish()
+
+    def _add_to_list(self, authority: NodeId, serial: int) -> None:
+        world = self._world
+        serials = self._revoked.setdefault(authority, set())
+        serials.add(serial)
+        body = Revocations(tuple(sorted(serials)))
+        statement = Statement(authority, len(serials), world.now, REVOCATIONS_TTL_NS, body)
+        name = f"operator-{world.authorities.ids.index(authority)}"
+        key = signer_of(world.options.signatures, world.seed, name, authority)
+        self._lists[authority] = sign(statement, key)
+
+    def _publish(self) -> None:
+        """Load the revocation lists at the first running node that is not revoked itself."""
+        running = (host for host in self._world.hosts.values() if host.node is not None)
+        host = next((each for each in running if each.name not in self._world.revoked), None)
+        if host is not None:
+            self._world.inject(host, RecordsLoaded(tuple(self._lists.values())))
