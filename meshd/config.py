@@ -164,6 +164,10 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """
     certificate: Text = ""
     """Path of this node's certificate. Defaults to `node.cert` in the daemon's home."""
+    require_encryption: bool = False
+    """Whether to refuse payloads to and from nodes that cannot encrypt them end to end, which are
+    those of release 0.3.0 and earlier. Such nodes still serve as relays.
+    """
     bootstrap: Annotated[tuple[Text, ...], Meta(max_length=64)] = ()
     """Addresses of nodes to dial whenever this node has no links."""
     emulate_light: bool = False

@@ -87,6 +87,7 @@ from meshd.core.refusals import Refusals
 from meshd.core.revision import REVISION
 from meshd.forwarding.bootstrap import Bootstrap
 from meshd.forwarding.echo import Echo
+from meshd.forwarding.encryption import Encryption
 from meshd.forwarding.forwarder import Forwarder
 from meshd.forwarding.neighbours import Neighbours
 from meshd.gossip.gossip import Gossip
@@ -109,7 +110,8 @@ from meshd.zones.layout import layout_of
 from meshd.zones.roll_call import RollCalls
 from protocols.bounds import ADDRESSES_MAX
 from protocols.children import CHILD_PORT
-from protocols.features import DRAINED, MODEL, NODE_FEATURES
+from protocols.cipher import Cipher
+from protocols.features import DRAINED, MODEL, NODE_FEATURES, can_decrypt
 from protocols.forward import Accepted, Authenticator, ExtendedPacket, Packet, Refused, RoutedPacket
 from protocols.gossip import Ask, Digest, Have, Listing, Records
 from protocols.link import Instance
@@ -168,6 +170,8 @@ class NodeConfig:
     """Whether a node in a lattice starts roll calls. A simulator that models them says False."""
     placement: UserFunction | None = None
     """The user's rule for placing the shards of this node's jobs, or None for the built-in one."""
+    require_encryption: bool = False
+    """Whether the node refuses to send or accept payloads that relays could read."""
 
     def presence(self, addresses: tuple[str, ...]) -> Presence:
         """Return the presence statement, by which the node describes itself to the mesh."""
@@ -193,6 +197,7 @@ class Node:
 
     A node never blocks and performs no I/O; `meshd.core` describes how a driver runs it. The
     `revision` argument selects the behaviour of an earlier release, so that its recordings replay.
+    A node encrypts and decrypts payloads only if it has a `cipher` and advertises that it does.
 
     Attributes:
         set_aside: The original keys of the stored rows that were quarantined as unreadable.
@@ -211,6 +216,7 @@ class Node:
         verifier: Verifier,
         authenticator: Authenticator,
         revision: int = REVISION,
+        cipher: Cipher | None = None,
     ) -> None:
         self.config = config if revision >= 2 else replace(config, features=())
         self.refusals = Refusals()
@@ -223,7 +229,8 @@ class Node:
             me, config.name, self.router, self.trust, config.beat_ns, config.instance, revision
         )
         self.bootstrap = Bootstrap(self.neighbours, config.bootstrap)
-        self.forwarder = Forwarder(me, self.router, self.neighbours, authenticator, revision)
+        encryption = self._new_encryption(authenticator, cipher)
+        self.forwarder = Forwarder(me, self.router, self.neighbours, encryption, revision)
         self.membership = Membership(me, self.router)
         health = self.router.local_health
         scope = scope_of(self.router)
@@ -263,6 +270,11 @@ class Node:
             self.services,
             *([self.roll_calls] if self.roll_calls else []),
         )
+
+    def _new_encryption(self, authenticator: Authenticator, cipher: Cipher | None) -> Encryption:
+        config = self.config
+        cipher = cipher if can_decrypt(config.features) else None
+        return Encryption(self.router, authenticator, cipher, is_required=config.require_encryption)
 
     def _new_roll_calls(self, rng: Random) -> RollCalls | None:
         config = self.config

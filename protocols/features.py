@@ -127,6 +127,11 @@ def unsupported(wanted: frozenset[str], advertised: Iterable[str]) -> frozenset[
     return wanted - listed - JOBS_3_FEATURES if JOBS_3 in listed else wanted - listed
 
 
+def can_decrypt(advertised: Iterable[str]) -> bool:
+    """Return whether a node with the advertised features decrypts the payloads of its packets."""
+    return V4 in advertised
+
+
 def accelerators_in(features: Iterable[str]) -> list[str]:
     """Return the names of the accelerators that a node advertises among its features."""
     return [name.removeprefix(ACCELERATOR) for name in features if name.startswith(ACCELERATOR)]

@@ -1,7 +1,7 @@
 """Packets and the messages that forward them hop by hop with custody transfer.
 
 Each node keeps a packet until the next hop has acknowledged it. A message authentication code (MAC)
-lets the destination verify the packet's source.
+lets the destination verify the packet's source, unless the packet is encrypted (see `cipher`).
 """
 
 from __future__ import annotations
@@ -46,6 +46,12 @@ It is prepended to the authenticated bytes, so that a packet's MAC is valid for 
 
 MAC_BYTES = 16
 """Length of a packet's message authentication code (MAC)."""
+
+TAG_BYTES = 16
+"""Length of the authentication tag by which encryption lengthens a packet's payload."""
+
+REPORT_PORT = "report"
+"""Port on which the source of a packet receives `Undelivered` reports from other nodes."""
 
 Authenticator: TypeAlias = Callable[[NodeId, bytes], bytes]
 """A function that computes a message's MAC with the key shared with another node.
@@ -115,7 +121,7 @@ class Packet(msgspec.Struct, frozen=True, array_like=True, tag="packet"):
     destination: Node_
     port: Name
     """Name of the component or application that receives the payload at the destination."""
-    payload: Annotated[bytes, Meta(max_length=PAYLOAD_BYTES_MAX)]
+    payload: Annotated[bytes, Meta(max_length=PAYLOAD_BYTES_MAX + TAG_BYTES)]
     sent_at: Nanoseconds
     expires_at: Nanoseconds
     """Mission time from which nodes drop the packet instead of forwarding or delivering it."""
@@ -128,7 +134,10 @@ class Packet(msgspec.Struct, frozen=True, array_like=True, tag="packet"):
     """Whether each relay must write the packet to disk before acknowledging it."""
     priority: Priority = Priority.INTERACTIVE
     mac: Annotated[bytes, Meta(max_length=MAC_BYTES)] = b""
-    """Message authentication code, which proves to the destination that the source sent this."""
+    """Message authentication code, which proves to the destination that the source sent this.
+
+    In an encrypted packet, this field holds the nonce instead.
+    """
     haul: TransferHint | None = None
     """Notice of a bulk transfer that this packet will cause, or None if there is none."""
 
@@ -224,17 +233,19 @@ def with_path(packet: Packet, path: tuple[int, ...]) -> Packet:
 
 
 def covered(packet: Packet) -> bytes:
-    """Return the bytes that a packet's MAC authenticates.
+    """Return the bytes that a packet's MAC authenticates: its covered header and its payload."""
+    return covered_header(packet) + packet.payload
 
-    They are the domain prefix, the header fields that no relay changes, and the payload.
-    """
+
+def covered_header(packet: Packet) -> bytes:
+    """Return the domain prefix, followed by the header fields that no relay changes."""
     head = (
         *(packet.id, packet.source, packet.destination, packet.port),
         *(packet.sent_at, packet.expires_at, packet.hop_limit, packet.durable, packet.priority),
     )
     if isinstance(packet, RoutedPacket):
-        return DOMAIN + _encode((*head, packet.route[:1], packet.glue)) + packet.payload
-    return DOMAIN + _encode(head) + packet.payload
+        return DOMAIN + _encode((*head, packet.route[:1], packet.glue))
+    return DOMAIN + _encode(head)
 
 
 def authentic(packet: Packet, authenticator: Authenticator) -> Packet:

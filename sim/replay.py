@@ -26,6 +26,7 @@ from meshd.recording import (
     read,
     summary,
 )
+from meshd.recording.cipher import ReplayedCipher
 from protocols.errors import InputError
 from protocols.record import Verifier
 from protocols.types import Instant, NodeId
@@ -130,13 +131,15 @@ def _same_rule(kind: str, digest: str, given: UserFunction | None) -> UserFuncti
 class RecordedSigner:
     """A replacement for the node's private key that returns the recorded signatures and MACs.
 
-    It verifies each signature against the message being signed, and remembers any mismatch.
+    It verifies each signature against the message being signed, and remembers any mismatch. Its
+    `cipher` returns the recorded results of encryption and decryption.
     """
 
     def __init__(self, me: NodeId, verifier: Verifier) -> None:
         self._me = me
         self._verifier = verifier
         self._recorded: list[bytes] = []
+        self.cipher = ReplayedCipher(self._take_cipher_result, self._complain)
         self.signed = 0
         self.problem = ""
         """A description of the first mismatch during the current event, or "" if there was none."""
@@ -147,12 +150,12 @@ class RecordedSigner:
 
     def sign(self, message: bytes) -> bytes:
         if not self._recorded:
-            self.problem = self.problem or "the node makes a signature that was not recorded"
+            self._complain("the node makes a signature that was not recorded")
             return b""
         self.signed += 1
         signature = self._recorded.pop(0)
         if not self._verifier(self._me, message, signature):
-            self.problem = self.problem or "the node signs a different message"
+            self._complain("the node signs a different message")
         return signature
 
     def authenticate(self, node: NodeId, message: bytes) -> bytes:
@@ -162,9 +165,18 @@ class RecordedSigner:
         difference is still detected.
         """
         if not self._recorded:
-            self.problem = self.problem or "the node computes a MAC that was not recorded"
+            self._complain("the node computes a MAC that was not recorded")
             return b""
         return self._recorded.pop(0)
+
+    def _take_cipher_result(self) -> bytes:
+        if not self._recorded:
+            self._complain("the node encrypts or decrypts a packet that was not recorded")
+            return b""
+        return self._recorded.pop(0)
+
+    def _complain(self, problem: str) -> None:
+        self.problem = self.problem or problem
 
     def mismatch(self) -> str:
         """Return and clear the description of any mismatch since `expect`; "" if there was none."""
@@ -183,7 +195,7 @@ class Replayer:
         self.signer = RecordedSigner(header.node.node, verifier)
         keys = self.signer.sign, verifier, self.signer.authenticate
         config = replace(header.node, placement=placement)  # Code in the file must never run.
-        self.node = Node(config, Random(header.seed), *keys, header.revision)
+        self.node = Node(config, Random(header.seed), *keys, header.revision, self.signer.cipher)
         self.events = self.effects = 0
         self.first = self.last = header.started_at
         self.ended = "cut"

@@ -38,6 +38,22 @@ class _PairKey(NamedTuple):
     """The keyed cipher that computes the Poly1305 tag of a message."""
 
 
+class KeyAgreement:
+    """The X25519 exchange between this node's Ed25519 key and the key in another node's id."""
+
+    def __init__(self, identity: Identity) -> None:
+        # The secret scalar of an Ed25519 key is the first half of this hash (RFC 8032, 5.1.5).
+        secret = hashlib.sha512(identity.seed()).digest()[:32]
+        self._secret = X25519PrivateKey.from_private_bytes(secret)
+
+    def secret_with(self, node: NodeId) -> bytes | None:
+        """Return the secret that is shared with a node, or None if its id holds no valid key."""
+        try:
+            return self._secret.exchange(X25519PublicKey.from_public_bytes(_montgomery(node)))
+        except (InputError, ValueError):  # no key in the id, or a point of small order
+            return None
+
+
 class PairwiseMac:
     """A calculator of message authentication codes (MACs) between this node and any other node.
 
@@ -51,9 +67,7 @@ class PairwiseMac:
 
     def __init__(self, identity: Identity, known_max: int = 4_096) -> None:
         self.known_max = known_max
-        # The secret scalar of an Ed25519 key is the first half of this hash (RFC 8032, 5.1.5).
-        secret = hashlib.sha512(identity.seed()).digest()[:32]
-        self._secret = X25519PrivateKey.from_private_bytes(secret)
+        self._agreement = KeyAgreement(identity)
         self._keys: OrderedDict[NodeId, _PairKey] = OrderedDict()
 
     def __len__(self) -> int:
@@ -69,9 +83,8 @@ class PairwiseMac:
         return hmac.digest(key.mac, key.tag.encrypt(_NONCE, b"", message), "sha256")[:MAC_BYTES]
 
     def _derive_key(self, node: NodeId) -> _PairKey | None:
-        try:
-            shared = self._secret.exchange(X25519PublicKey.from_public_bytes(_montgomery(node)))
-        except (InputError, ValueError):  # no key in the id, or a point of small order
+        shared = self._agreement.secret_with(node)
+        if shared is None:
             return None
         derived = HKDF(SHA256(), 64, salt=None, info=DOMAIN).derive(shared)
         key = self._keys[node] = _PairKey(derived[:32], ChaCha20Poly1305(derived[32:]))

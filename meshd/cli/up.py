@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Annotated, Any
 
 import typer
+from typer._click.globals import get_current_context
 
 from meshd.adapters.address import split_address
 from meshd.adapters.disk_space import check_space
@@ -195,6 +196,14 @@ BootstrapFlag = Annotated[
         "mesh. Can be repeated.",
     ),
 ]
+EncryptionFlag = Annotated[
+    Switch,
+    _flag(
+        "--require-encryption/--no-require-encryption",
+        help="Refuse to exchange payloads with nodes that cannot encrypt them end to end "
+        "(release 0.3.0 and earlier). Such nodes still relay. Default: off.",
+    ),
+]
 LightFlag = Annotated[
     Switch,
     _flag(
@@ -368,7 +377,6 @@ DetachFlag = Annotated[
 
 
 def up(
-    context: typer.Context,
     name: NameFlag = None,
     listen: ListenFlag = None,
     announce: AnnounceFlag = None,
@@ -388,6 +396,7 @@ def up(
     accept_jobs: AcceptFlag = None,
     trust: TrustFlag = None,
     certificate: CertificateFlag = None,
+    require_encryption: EncryptionFlag = None,
     bootstrap: BootstrapFlag = None,
     emulate_light: LightFlag = None,
     emulate_rate_mbps: RateFlag = None,
@@ -416,7 +425,7 @@ def up(
     json: Json = False,
 ) -> None:
     """Start a daemon, which runs until Ctrl-C or `meshd down`."""
-    _start_or_join(home, context.params)
+    _start_or_join(home, get_current_context().params)
 
 
 def _start_or_join(home: Path | None, parameters: dict[str, Any]) -> None:

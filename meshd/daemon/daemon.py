@@ -32,6 +32,7 @@ from meshd.adapters.libp2p.links import Libp2pLinks, TransportLimits
 from meshd.adapters.libp2p.stream import LinkLimits
 from meshd.adapters.lost_store import STORE, check_store_exists
 from meshd.adapters.packet_auth import PairwiseMac
+from meshd.adapters.packet_cipher import PairwiseCipher
 from meshd.adapters.processes import raise_file_limit
 from meshd.adapters.recorder import Recorder
 from meshd.adapters.store import Store
@@ -86,6 +87,7 @@ from meshd.workers.interpreters import find_interpreters
 from meshd.workers.pool import ShardExecutor, WorkerPool
 from meshd.workers.pythons import NodePythons
 from meshd.workers.sandbox.policy import Sandbox
+from protocols.cipher import Cipher
 from protocols.errors import MeshError
 from protocols.features import ACCELERATOR, PLATFORM, PYTHON
 from protocols.jobspec import CPU
@@ -294,13 +296,7 @@ class Daemon:
         self.blobs = _blob_store(self.home / "blobs", config)
         self.recorder = self._make_recorder(node_config, seed)
         journal = self.recorder.journal if self.recorder is not None else None
-        signer = self.identity.sign
-        authenticator = PairwiseMac(self.identity).authenticate
-        if journal is not None:
-            signer = journal.record_proofs(signer)
-            authenticator = journal.record_proofs(authenticator)
-        verifier = shared.verifier.verify
-        self.node = Node(node_config, Random(seed), signer, verifier, authenticator)
+        self.node = self._new_node(node_config, Random(seed), journal)
         self.driver = Driver(self.node, journal)
         self.executor = shared.executor(self, self.driver.post)
         self.context = DaemonContext(
@@ -319,7 +315,7 @@ class Daemon:
             store=self.store,
             blobs=self.blobs,
             recorder=self.recorder,
-            verifier=verifier,
+            verifier=shared.verifier.verify,
             light_delay=shared.light_delay_mode(self),
             laboratory=shared.laboratory,
             sandbox=shared.pool.sandbox,
@@ -327,6 +323,17 @@ class Daemon:
             lattice=self.lattice,
         )
         self.requests = ClientRequests(ClientsApi(self.context), join=self.invitations.join)
+
+    def _new_node(self, config: NodeConfig, rng: Random, journal: Journal | None) -> Node:
+        """Create the node with this daemon's key, whose every use the journal records."""
+        signer = self.identity.sign
+        authenticator = PairwiseMac(self.identity).authenticate
+        cipher: Cipher = PairwiseCipher(self.identity)
+        if journal is not None:
+            signer = journal.record_proofs(signer)
+            authenticator = journal.record_proofs(authenticator)
+            cipher = journal.record_cipher(cipher)
+        return Node(config, rng, signer, self.shared.verifier.verify, authenticator, cipher=cipher)
 
     def _node_config(self) -> NodeConfig:
         """Build the node's configuration from the daemon's settings and trust files.
@@ -364,6 +371,7 @@ class Daemon:
             instance=_new_instance(clock) if self.shared.standalone else None,
             features=features_with(self.plan_source, self._machine_features()),
             placement=self.placement,
+            require_encryption=config.require_encryption,
         )
 
     def _machine_features(self) -> list[str]:

@@ -151,9 +151,13 @@ class CustodyStore:
             queued[node] += sum(len(self.packets[key].packet.payload) for key in keys)
         return queued
 
-    def has_room(self, packet: Packet) -> bool:
-        """Return whether a packet fits within the store's limits on packet count and bytes."""
-        size = len(packet.payload)
+    def has_room(self, packet: Packet, tag_bytes: int = 0) -> bool:
+        """Return whether a packet fits within the store's limits on packet count and bytes.
+
+        Args:
+            tag_bytes: The number of bytes by which encryption is going to lengthen the payload.
+        """
+        size = len(packet.payload) + tag_bytes
         if packet.priority is Priority.BULK and (
             self.bulk_count >= HELD_MAX // BULK_SHARE
             or self.bulk_bytes + size > HELD_BYTES_MAX // BULK_SHARE

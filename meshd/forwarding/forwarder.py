@@ -46,13 +46,16 @@ from meshd.forwarding.custody import (
     is_durable_relay,
     restore_packets,
 )
+from meshd.forwarding.encryption import ENCRYPTION_REQUIRED, Encryption, Protection
 from meshd.forwarding.neighbours import Neighbours
+from meshd.forwarding.presence_lookups import PresenceLookups
 from meshd.routing.router import NextHop, Router
 from protocols.bounds import DEAD_LINKS_MAX, HOP_LIMIT_MAX, PAYLOAD_BYTES_MAX
 from protocols.errors import InputError, ProtocolError
+from protocols.forward import REPORT_PORT as REPORT_PORT
 from protocols.forward import (
+    TAG_BYTES,
     Accepted,
-    Authenticator,
     Hop,
     Packet,
     Refused,
@@ -66,9 +69,6 @@ from protocols.forward import (
 )
 from protocols.priority import Priority
 from protocols.types import SECOND, Duration, Instant, NodeId, PacketId
-
-REPORT_PORT = "report"
-"""Port on which the source of a packet receives `Undelivered` reports from other nodes."""
 
 REPORT_LIFETIME_NS = 60 * SECOND
 """Time to live of a packet that reports a delivery failure to the source."""
@@ -145,14 +145,15 @@ class Forwarder:
         me: NodeId,
         router: Router,
         neighbours: Neighbours,
-        authenticator: Authenticator,
+        encryption: Encryption,
         revision: int = REVISION,
     ) -> None:
         self._revision = revision
         self._me = me
         self._router = router
         self._neighbours = neighbours
-        self._authenticator = authenticator
+        self.encryption = encryption
+        self._lookups = PresenceLookups(me, router)
         self._custody = CustodyStore(revision)
         self._batcher = PayloadBatcher(me, router.local_health, router.pace, revision)
         self._seen: OrderedDict[Key, None] = OrderedDict()
@@ -189,7 +190,8 @@ class Forwarder:
             case MessageReceived(node=node, message=Refused() as refused):
                 return self._on_refused(node, refused, now)
             case LinkReady() | RoutesChanged() | PathFound():
-                return self._route_all(self._custody.waiting(), now)
+                effects = self._route_all(self._custody.waiting(), now)
+                return effects + self._offer_all(self._lookups.release(now), now)
             case Draining():
                 return self._hand_over(now)
             case DrainChanged(drained=drained):
@@ -206,7 +208,11 @@ class Forwarder:
                 return self._wake(now)
 
     def next_deadline(self) -> Instant | None:
-        times = (self._custody.next_deadline(), self._batcher.next_deadline())
+        times = (
+            self._custody.next_deadline(),
+            self._batcher.next_deadline(),
+            self._lookups.next_deadline(),
+        )
         return min((at for at in times if at is not None), default=None)
 
     def _restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
@@ -244,9 +250,24 @@ class Forwarder:
             return self._give_up(packet, "payload-too-large", now)
         if self._router.is_mine(offer.destination):
             return self._deliver(packet, now)
-        if not self._custody.has_room(packet):
+        protection = self.encryption.choose(packet)
+        if protection is Protection.REFUSED:
+            return self._give_up(packet, ENCRYPTION_REQUIRED, now)
+        if protection is not Protection.NEEDS_NODE:
+            return self._launch(offer, packet, protection, now)
+        offers = self._lookups.hold(offer, now)
+        if offers is None:
             return self._give_up(packet, "store-full", now)
-        hop = self._router.next_hop(offer.destination, now, (), len(packet.payload))
+        return self._offer_all(offers, now)
+
+    def _launch(
+        self, offer: PayloadOffered, packet: Packet, protection: Protection, now: Instant
+    ) -> list[Effect]:
+        """Seal a new packet and take it into custody, if there is room and a route in time."""
+        tag_bytes = TAG_BYTES if protection.encrypts else 0
+        if not self._custody.has_room(packet, tag_bytes):
+            return self._give_up(packet, "store-full", now)
+        hop = self._router.next_hop(offer.destination, now, (), len(packet.payload) + tag_bytes)
         if hop is None:
             known = offer.destination in self._router.members
             return self._give_up(packet, "no-route" if known else "unknown-node", now)
@@ -254,8 +275,12 @@ class Forwarder:
             packet = msgspec.structs.replace(packet, expires_at=hop.arrive + offer.lifetime_ns)
         if hop.arrive > packet.expires_at:
             return self._give_up(packet, "expires-before-arrival", now)
-        packet = self._router.seal(packet, self._authenticator)
-        return self._route(self._custody.add(packet, now), now)
+        sealed = self.encryption.seal(packet, protection)
+        if sealed is None:
+            return self._give_up(packet, "unknown-node", now)
+        if protection is Protection.ENCRYPTED_BLINDLY:
+            self._lookups.expect(packet.destination, now)
+        return self._route(self._custody.add(sealed, now), now)
 
     def _receive(self, node: NodeId, packet: Packet, now: Instant) -> list[Effect]:
         """Acknowledge or refuse a packet from a neighbour, and deliver or forward it if
@@ -266,7 +291,8 @@ class Forwarder:
         if not packet.hops or packet.hops[-1].node != node:
             return self._neighbours.send(node, Refused(packet.id, hops, "bad-hops"))
         accepted = self._neighbours.send(node, Accepted(packet.id, hops))
-        if self._is_forged(packet):  # acknowledge to stop retransmissions, then discard it
+        verified = self._verified(packet)
+        if verified is None:  # acknowledge to stop retransmissions, then discard it
             fields: dict[str, str | int | float] = {
                 "packet": packet.id,
                 "source": packet.source,
@@ -285,20 +311,22 @@ class Forwarder:
             full = "busy" if packet.priority is Priority.BULK else "store-full"
             return self._neighbours.send(node, Refused(packet.id, hops, full))
         self._remember(self._seen, key)
-        onward = self._carry(self._stamp(packet, now), now)
+        onward = self._carry(self._stamp(verified, now), now)
         if not packet.durable:
             return accepted + onward
         # The packet is forwarded immediately. Only the acknowledgement waits for the disk write.
         return [*onward, *self._on_disk(packet, hops + 1), *accepted]
 
-    def _is_forged(self, packet: Packet) -> bool:
-        """Return whether a packet to or from this node has an invalid authentication code (MAC).
+    def _verified(self, packet: Packet) -> Packet | None:
+        """Return a received packet, decrypted if it is for this node, or None if it is forged.
 
         Packets in transit are never considered forged, because only their source and destination
         have the key to check them.
         """
-        ours = packet.source == self._me or self._router.is_mine(packet.destination)
-        return ours and not self._router.is_genuine(packet, self._authenticator)
+        if self._router.is_mine(packet.destination):
+            return self.encryption.open(packet)
+        is_forged = packet.source == self._me and self.encryption.open(packet) is None
+        return None if is_forged else packet
 
     def _carry(self, packet: Packet, now: Instant) -> list[Effect]:
         """Deliver or forward a newly accepted packet, or drop it if it has run out of
@@ -307,6 +335,8 @@ class Forwarder:
         if packet.expires_at <= now:  # a neighbour could replay a packet after it has expired
             return self._give_up(packet, "expired", now)
         if self._router.is_mine(packet.destination):
+            if self.encryption.refuses(packet):
+                return self._give_up(packet, ENCRYPTION_REQUIRED, now)
             return self._deliver(packet, now)
         if len(packet.hops) - 1 > min(packet.hop_limit, hop_limit_max(packet) - 1):
             return self._give_up(packet, "hop-limit", now)
@@ -387,7 +417,10 @@ class Forwarder:
         return [effect for key in keys for effect in self._route(packets[key], now)]
 
     def _wake(self, now: Instant) -> list[Effect]:
-        effects = self._offer_all(self._batcher.flush_due(now), now)
+        effects = self._offer_all(self._batcher.flush_due(now) + self._lookups.pings_due(now), now)
+        for offer in self._lookups.abandon(now):
+            lost = PayloadLost(offer.packet, offer.port, offer.destination, "no-route", self._me)
+            effects += self._batcher.on_lost(lost)
         for custody in self._custody.due(now):
             if (until := self._behind_bulk_until(custody)) > now:
                 self._custody.update(replace(custody, wake_at=until))

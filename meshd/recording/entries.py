@@ -83,7 +83,7 @@ class RecordedEvent(msgspec.Struct, frozen=True, array_like=True, tag="event"):
     """The tag of the event's class, from `meshd.recording.tags.TAGS`."""
     body: msgspec.Raw
     proofs: tuple[bytes, ...]
-    """The signatures and packet MACs that the node computed while handling the event, in order."""
+    """The signatures, MACs and cipher results that the node computed for the event, in order."""
     effects: tuple[Summary, ...] | None
     """The tag and checksum of each effect, or None if the node crashed on this event."""
 

@@ -9,11 +9,13 @@ from typing import ParamSpec
 import msgspec
 
 from meshd.core import Effect, Event, PlanLoaded
+from meshd.recording.cipher import RecordingCipher
 from meshd.recording.entries import RecordedEvent, RecordingEnd, RecordingHeader, Summary, Why
 from meshd.recording.events import encode_event
 from meshd.recording.plans import encode_plan
 from meshd.recording.stream import frame_entry
 from meshd.recording.tags import TAGS
+from protocols.cipher import Cipher
 from protocols.types import Instant
 
 WAITING_BYTES_MAX = 256 << 20
@@ -55,6 +57,10 @@ class Journal:
             return proof
 
         return recorded
+
+    def record_cipher(self, cipher: Cipher) -> Cipher:
+        """Wrap a cipher so that its results are recorded with the current event, like proofs."""
+        return RecordingCipher(cipher, self._proofs.append)
 
     def begin(self, event: Event, now: Instant) -> None:
         """Note that the node is about to handle `event` at mission time `now`."""

@@ -337,25 +337,25 @@ class LatticeRouter(Router):
 
     # --- packets --------------------------------------------------------------------------------
 
-    def seal(self, packet: Packet, authenticator: Authenticator) -> Packet:
-        """Turn a packet into a `RoutedPacket` that has no path yet, and authenticate it.
-
-        A packet to a site address is signed, because no key is shared with an unknown node.
-        """
+    def complete_header(self, packet: Packet) -> Packet:
+        """Turn a packet into a `RoutedPacket` that has no path yet."""
         is_data = packet.priority is Priority.BULK
         ends = self._me, packet.destination
         records = self._keys.presence()
         presence = (each for each in records if len(each.statement) <= CARRIED_PRESENCE_BYTES_MAX)
-        routed = RoutedPacket(
+        return RoutedPacket(
             **msgspec.structs.asdict(packet) | {"hop_limit": ROUTED_HOP_LIMIT_MAX},
             route=(self._address,),
             target=self._address_of(packet.destination),
             presence=next(presence, None),
             glue=() if is_data else self.node_sites.glue_for(packet.payload, ends),
         )
+
+    def seal(self, packet: Packet, authenticator: Authenticator) -> Packet:
+        """Authenticate a packet. One to a site address is signed, as it has no key to share."""
         if addressed_site(packet.destination) is None:
-            return super().seal(routed, authenticator)
-        return msgspec.structs.replace(routed, signature=self._keys.signer(covered(routed)))
+            return super().seal(packet, authenticator)
+        return msgspec.structs.replace(packet, signature=self._keys.signer(covered(packet)))
 
     def is_genuine(self, packet: Packet, authenticator: Authenticator) -> bool:
         if isinstance(packet, RoutedPacket) and addressed_site(packet.destination) is not None:

@@ -435,8 +435,12 @@ class Router(ABC):
 
     # --- packets --------------------------------------------------------------------------------
 
+    def complete_header(self, packet: Packet) -> Packet:
+        """Add what relays need to a new packet of this node, while its payload is plain text."""
+        return packet
+
     def seal(self, packet: Packet, authenticator: Authenticator) -> Packet:
-        """Complete the header of a packet that this node is the source of, and authenticate it."""
+        """Authenticate a packet of this node that has a complete header and stays plain text."""
         return authentic(packet, authenticator)
 
     def is_genuine(self, packet: Packet, authenticator: Authenticator) -> bool:

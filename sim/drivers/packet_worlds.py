@@ -44,7 +44,7 @@ class PacketWorld(World):
     def _new_node(self, host: Host) -> Node:
         node = super()._new_node(host)
         assert isinstance(node, PacketNode)
-        node.leave_out_work(host.authenticate)
+        node.leave_out_work()
         return node
 
 

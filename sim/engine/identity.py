@@ -8,20 +8,25 @@ is harmless because simulated nodes do not try.
 from __future__ import annotations
 
 import hashlib
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Literal, TypeAlias
 
+from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from meshd.adapters.address import node_id_of
 from meshd.adapters.identity import Identity, SignatureCache
 from meshd.adapters.packet_auth import PairwiseMac
+from meshd.adapters.packet_cipher import PairwiseCipher
 from meshd.trust.certificates import seal
 from meshd.trust.policy import Operator, TrustPolicy
 from protocols.certificate import ELEMENTS, Certificate, SignedCertificate
+from protocols.cipher import NONCE_BYTES, Cipher, Encrypted
 from protocols.forward import MAC_BYTES, Authenticator
 from protocols.record import Signer, Verifier
 from protocols.types import Instant, NodeId
+from sim.engine.random_streams import random_stream
 
 SignatureScheme: TypeAlias = Literal["modelled", "ed25519"]
 
@@ -56,6 +61,14 @@ def authenticator_of(scheme: SignatureScheme, seed: int, name: str, node: NodeId
     if scheme == "modelled":
         return modelled_authenticator(node)
     return PairwiseMac(Identity.from_seed(key_seed(seed, name))).authenticate
+
+
+def cipher_of(scheme: SignatureScheme, seed: int, name: str, node: NodeId) -> Cipher:
+    """Return the cipher of the named node's packets, whose nonces are the same in every run."""
+    if scheme == "modelled":
+        return ModelledCipher(node)
+    nonces = random_stream(seed, name, "nonces")
+    return PairwiseCipher(Identity.from_seed(key_seed(seed, name)), nonces.randbytes)
 
 
 def verifier_of(scheme: SignatureScheme) -> Verifier:
@@ -121,6 +134,34 @@ def modelled_authenticator(me: NodeId) -> Authenticator:
         return hashlib.blake2b(pair + message, digest_size=MAC_BYTES).digest()
 
     return authenticate
+
+
+class ModelledCipher:
+    """A fast, insecure `Cipher` without state, in which all nodes use one public key.
+
+    A node that encrypts in another's name is still detected, because the associated data includes
+    the id of the node that really encrypted.
+    """
+
+    def __init__(self, me: NodeId) -> None:
+        self._me = me
+
+    def encrypt(self, destination: NodeId, header: bytes, payload: bytes) -> Encrypted:
+        nonce = hashlib.blake2b(header, digest_size=NONCE_BYTES).digest()
+        return Encrypted(nonce, _shared_aead().encrypt(nonce, payload, header + self._me.encode()))
+
+    def decrypt(
+        self, source: NodeId, destination: NodeId, header: bytes, encrypted: Encrypted
+    ) -> bytes | None:
+        try:
+            return _shared_aead().decrypt(*encrypted, header + source.encode())
+        except InvalidTag:
+            return None
+
+
+@cache
+def _shared_aead() -> AESGCM:
+    return AESGCM(bytes(16))
 
 
 @lru_cache(1 << 14)

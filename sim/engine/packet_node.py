@@ -27,7 +27,7 @@ from meshd.forwarding.neighbours import Neighbours
 from meshd.node import Node
 from meshd.routing.router import NextHop
 from protocols.bounds import HOP_LIMIT_MAX
-from protocols.forward import Authenticator, Packet
+from protocols.forward import Packet
 from protocols.types import Duration, Instant, LinkId, NodeId
 
 
@@ -101,10 +101,10 @@ class PacketNode(Node):
 
     forwarder: PlainForwarder
 
-    def leave_out_work(self, authenticator: Authenticator) -> None:
+    def leave_out_work(self) -> None:
         """Stop dispatching events to the state machines that packet forwarding does not need."""
         self.forwarder = PlainForwarder(
-            self.config.node, self.router, self.neighbours, authenticator
+            self.config.node, self.router, self.neighbours, self.forwarder.encryption
         )
         echo = Echo()
         self._machines = self._needed()
@@ -136,10 +136,10 @@ class PacketNode(Node):
 class PlannedNode(PacketNode):
     """A node without gossip, whose links are set up from the contact plan by `PlannedLinks`."""
 
-    def leave_out_work(self, authenticator: Authenticator) -> None:
+    def leave_out_work(self) -> None:
         config = self.config
         self.neighbours = PlannedNeighbours(config.node, config.name, self.router, self.trust)
-        super().leave_out_work(authenticator)
+        super().leave_out_work()
 
     def _needed(self) -> tuple[Machine, ...]:
         return self.router, self.neighbours, self.forwarder

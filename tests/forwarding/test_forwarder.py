@@ -31,6 +31,7 @@ from meshd.core import (
 )
 from meshd.forwarding import custody as limits
 from meshd.forwarding.echo import Echo
+from meshd.forwarding.encryption import Encryption
 from meshd.forwarding.forwarder import LINK_NEWS_NS, Forwarder
 from meshd.forwarding.neighbours import Neighbours
 from meshd.routing.plan_router import PlanRouter
@@ -81,7 +82,8 @@ class ForwarderHarness:
         self.me = me
         self.router = PlanRouter(me)
         self.neighbours = Neighbours(me, "", self.router, open_trust(me))
-        self.forwarder = Forwarder(me, self.router, self.neighbours, modelled_authenticator(me))
+        encryption = Encryption(self.router, modelled_authenticator(me))
+        self.forwarder = Forwarder(me, self.router, self.neighbours, encryption)
         self.router.handle(PlanLoaded(plan), T0)
         for site, node in enumerate(NODES):
             self.router.handle(StatementAccepted(node, Presence(node, f"n{site}", ()), T0), T0)
