@@ -135,6 +135,10 @@ class LoadTable:
         """The latest bid of each node, with the estimated time at which the node made it."""
         self._suspended: dict[NodeId, Instant] = {}
         self.reputation = Reputation()
+        self.queues: dict[NodeId, tuple[int, Instant]] = {}
+        """The (queue length, issue time) in the latest beacon of each other node with a queue."""
+        self.queues_begun = 0
+        """A counter that increases whenever a node is added to `queues`."""
 
         self._delays = SchedulerDelays("", NOWHERE, NOWHERE)
         """The delay tables of the latest query. The caches below were computed from them."""
@@ -177,6 +181,16 @@ class LoadTable:
         self._loads[author] = NodeLoad(beacon, issued_at, later)
         if self._suspended.get(author, issued_at) < issued_at:
             del self._suspended[author]
+        if beacon.queued and author != self._me:
+            self.queues_begun += author not in self.queues
+            self.queues[author] = (beacon.queued, issued_at)
+        else:
+            self.queues.pop(author, None)
+
+    def expire_queues(self, now: Instant) -> None:
+        """Remove the entries of `queues` whose beacons are stale."""
+        oldest = now - BEACON_AGE_MAX_NS
+        self.queues = {node: queue for node, queue in self.queues.items() if queue[1] >= oldest}
 
     def on_bid(self, node: NodeId, bid: Bid, now: Instant) -> None:
         """Record a node's bid, which describes its load more recently than its beacon does."""
@@ -216,6 +230,7 @@ class LoadTable:
         self._reassess(node)
         self._loads.pop(node, None)
         self._idle.pop(node, None)
+        self.queues.pop(node, None)
 
     # --- queries --------------------------------------------------------------------------------
 

@@ -56,10 +56,8 @@ class SlotTask:
     fed_ns: Duration = 0
     """Time that the task's inputs took to arrive, used as the cost of moving it to another node."""
     begun_at: Instant = 0
-    offered_away: bool = False
-    """Whether the task has been proposed for an idle node, subject to its coordinator's
-    approval.
-    """
+    proposed_at: Instant | None = None
+    """Time at which the task was proposed for an idle node, or None if it has not been."""
     begins_at: Instant | None = None
     """Time at which a pipeline stage expects its inputs, or None if the task is not in a pipeline.
 
@@ -287,7 +285,7 @@ class SlotSchedule(Generic[Key]):
     ) -> Key | None:
         """Pick the waiting task that gains most by moving to an idle node, for work stealing.
 
-        A task is picked at most once, and stays queued here until `end` is called for it.
+        A task is picked once until `withdraw_proposals`, and stays queued here until `end`.
 
         Args:
             speed: The idle node's speed.
@@ -306,7 +304,9 @@ class SlotSchedule(Generic[Key]):
             run_there_ns = int(task.work_ns / speed)
             moving_ns = away_ns + task.fed_ns
             gain_ns = ends_ns - moving_ns - run_there_ns
-            if not task.ready or task.offered_away:  # inputs in flight would be transferred twice
+            if not task.ready:  # inputs in flight would be transferred twice
+                continue
+            if task.proposed_at is not None:
                 continue
             if gain_ns <= max(most_ns, moving_ns // 2, run_there_ns // STEAL_GAIN_DIVISOR):
                 continue
@@ -314,8 +314,19 @@ class SlotSchedule(Generic[Key]):
                 best = key
                 most_ns = gain_ns
         if best is not None:
-            self._waiting[best].offered_away = True
+            self._waiting[best].proposed_at = now
         return best
+
+    def withdraw_proposals(self, made_by: Instant) -> bool:
+        """Make the tasks proposed by `made_by` stealable again; return whether there were any."""
+        tasks = [
+            task
+            for task in self._waiting.values()
+            if task.proposed_at is not None and task.proposed_at <= made_by
+        ]
+        for task in tasks:
+            task.proposed_at = None
+        return bool(tasks)
 
     def _busy(self, now: Instant) -> list[Duration]:
         """Return a heap of the time until each slot finishes its running task.
