@@ -16,9 +16,10 @@ import msgspec
 import protocols
 from meshd.core import Effect, Note, Persist
 from meshd.core.roster import decode_entry
-from meshd.forwarding.bootstrap import BOOTSTRAP_ROW
 from meshd.forwarding.callers import CALLER_ROW
 from meshd.forwarding.custody import CUSTODY_ROW
+from meshd.forwarding.planned_gaps import JOINED_ROW, JoinRecord
+from meshd.forwarding.seeds import BOOTSTRAP_ROW, OLDER_ROW
 from meshd.forwarding.standing_links import STANDING_ROW
 from meshd.gossip.gossip import SEQUENCE_ROW
 from meshd.gossip.saved_statements import SAVED_ROW
@@ -65,7 +66,8 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     **dict.fromkeys(
         (SEQUENCE_ROW, COUNT_ROW, STREAM_ROW, SITE_ROW), partial(msgspec.json.decode, type=Count)
     ),
-    **dict.fromkeys((STANDING_ROW, BOOTSTRAP_ROW, CALLER_ROW), bytes.decode),
+    **dict.fromkeys((STANDING_ROW, BOOTSTRAP_ROW, OLDER_ROW, CALLER_ROW), bytes.decode),
+    JOINED_ROW: partial(_decode, type=JoinRecord),
 }
 """The decoder of a row's value for each key prefix. A decoder raises if the value is invalid."""
 

@@ -206,6 +206,8 @@ class StandingLinkRequested:
     """True to add the address, False to remove it. The node's other addresses are unaffected."""
     keep: bool = True
     """Whether the link is persisted across restarts. `Bootstrap` sets this to False."""
+    fallbacks: tuple[str, ...] | UnsetType = UNSET
+    """Further addresses to add, which are tried in order after `address`."""
 
 
 @dataclass(frozen=True, slots=True)

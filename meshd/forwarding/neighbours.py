@@ -183,6 +183,19 @@ class Neighbours:
         """Return whether a standing link (one outside the contact plan) to `node` is requested."""
         return node in self._wanted
 
+    def keeps_standing_link(self, node: NodeId) -> bool:
+        """Return whether a user has requested a standing link to `node`, which is stored."""
+        return self._wanted.is_persistent(node)
+
+    @property
+    def router(self) -> Router:
+        """The router whose contacts decide which links are opened."""
+        return self._router
+
+    @property
+    def me(self) -> NodeId:
+        return self._me
+
     def view(self) -> tuple[Neighbour, ...]:
         """Return all links, including those still in their handshake, sorted by link id."""
         return tuple(self._links[link] for link in sorted(self._links))
@@ -526,7 +539,8 @@ class Neighbours:
                 return [Note("standing-full", {"node": node, "max": STANDING_MAX})]
             if self._instance and event.address not in wanted.view().get(node, ()):
                 self._opening.pop(node, None)  # try a new address without awaiting a pending dial
-            kept = wanted.want(node, event.address, keep=event.keep, linked=node in self._ready)
+            addresses = (event.address, *(event.fallbacks or ()))
+            kept = wanted.want(node, *addresses, keep=event.keep, linked=node in self._ready)
             return [*kept, *self._review(now)]
         effects = wanted.forget(node, event.address)
         if node in wanted:

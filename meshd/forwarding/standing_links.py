@@ -38,6 +38,9 @@ class StandingLinks:
         """Return each node's addresses in the order in which they are tried."""
         return dict(self._addresses)
 
+    def is_persistent(self, node: NodeId) -> bool:
+        return node in self._persistent
+
     def restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
         """Load the persistent standing links from the rows stored before a restart."""
         for key, value in rows:
@@ -46,18 +49,18 @@ class StandingLinks:
                 self._addresses[node] = tuple(value.decode().split("\n"))
                 self._persistent[node] = None
 
-    def want(self, node: NodeId, address: str, *, keep: bool, linked: bool) -> list[Effect]:
-        """Request a standing link to a node at an address.
+    def want(self, node: NodeId, *addresses: str, keep: bool, linked: bool) -> list[Effect]:
+        """Request a standing link to a node at one or more addresses.
 
         Args:
             keep: Persist the request across restarts.
-            linked: A link to the node is already up. The address is then tried last instead of
+            linked: A link to the node is already up. The addresses are then tried last, not
                 first, so that an untested address does not displace a working one.
         """
         if keep:
             self._persistent[node] = None
-        others = tuple(at for at in self._addresses.get(node, ()) if at != address)
-        return self._put(node, (*others, address) if linked else (address, *others))
+        others = tuple(at for at in self._addresses.get(node, ()) if at not in addresses)
+        return self._put(node, (*others, *addresses) if linked else (*addresses, *others))
 
     def reached(self, node: NodeId, address: str) -> list[Effect]:
         """Move the address at which a node has just answered to the front of its list."""

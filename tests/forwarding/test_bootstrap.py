@@ -18,10 +18,9 @@ from meshd.core import (
     Started,
     TimerFired,
 )
-from meshd.forwarding import bootstrap as limits
+from meshd.forwarding import seeds as limits
 from meshd.forwarding.bootstrap import (
     ANSWER_NS,
-    BOOTSTRAP_ROW,
     DIALLED_AT_ONCE,
     FORMER_AFTER_NS,
     SEARCH_AFTER_NS,
@@ -29,6 +28,7 @@ from meshd.forwarding.bootstrap import (
     Bootstrap,
 )
 from meshd.forwarding.neighbours import Neighbours
+from meshd.forwarding.seeds import BOOTSTRAP_ROW
 from meshd.gossip.saved_statements import SAVED_ROW
 from meshd.routing.plan_router import PlanRouter
 from protocols.record import Presence, Statement, sign

@@ -1,0 +1,122 @@
+"""Distinguishes a gap that the contact plan predicts from the loss of the mesh.
+
+A node that has joined has no link whenever the plan gives it no contact with a site that runs a
+daemon. It must not bridge such a gap with a bootstrap link. A restart erases what gossip has told
+it, and so does a long gap in a lattice, so it stores which sites run a daemon.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import msgspec
+
+from meshd.core import Effect, Persist
+from meshd.routing.router import Router
+from protocols.forward import site_address
+from protocols.types import Instant, NodeId
+
+JOINED_ROW = "joined/"
+"""Key of the stored row that holds the node's `JoinRecord`."""
+
+SITES_MAX = 4_096
+"""Maximum number of sites in a `JoinRecord`. In a larger mesh, every site counts as occupied."""
+
+
+class JoinRecord(msgspec.Struct, frozen=True):
+    """The facts that a node remembers of the mesh that it has joined over a planned link."""
+
+    site: str
+    """The node's own site. At another site, the node has to join anew."""
+    seeds: tuple[NodeId, ...]
+    """The bootstrap nodes at that time. A further one may lead to another mesh."""
+    occupied: frozenset[str] | None
+    """The sites that run a daemon, or None if any site may do so."""
+
+
+class PlannedGaps:
+    """Knows whether this node has joined, and whether the plan predicts that it has no link."""
+
+    def __init__(self, me: NodeId, router: Router) -> None:
+        self._me = me
+        self._router = router
+        self._record: JoinRecord | None = None
+        self._is_stored = False
+
+    @property
+    def site(self) -> str:
+        """The name of this node's site, or "" if it has none. It is known before the plan is."""
+        member = self._router.members.get(self._me)
+        return member.presence.site if member else ""
+
+    @property
+    def has_joined(self) -> bool:
+        return self._record is not None and self._record.site == self.site
+
+    def restore(self, rows: tuple[tuple[str, bytes], ...], seeds: Iterable[NodeId]) -> None:
+        """Load the stored record, unless one of `seeds` has been configured since."""
+        if (row := dict(rows).get(JOINED_ROW)) is not None:
+            record = msgspec.msgpack.decode(row, type=JoinRecord)
+            self._is_stored = True
+            self._record = record if set(seeds) <= set(record.seeds) else None
+
+    def join(self, seeds: Iterable[NodeId], peers: Iterable[NodeId], now: Instant) -> list[Effect]:
+        """Record that the node is in the mesh, and which sites run a daemon.
+
+        Args:
+            seeds: The configured bootstrap nodes. Without any, nothing is written to disk.
+            peers: The neighbours to which the node has, or has just had, a planned link.
+        """
+        sites = frozenset(member.presence.site for member in self._router.members.values()) - {""}
+        is_complete = len(sites) <= SITES_MAX and not self._reaches_gossip_limit(peers, now)
+        record = JoinRecord(self.site, tuple(seeds), sites if is_complete else None)
+        has_changed = record != self._record
+        self._record = record
+        if not (has_changed and record.seeds):
+            return []
+        self._is_stored = True
+        return [Persist(JOINED_ROW, msgspec.msgpack.encode(record, order="deterministic"))]
+
+    def infer_join(self, former: Iterable[NodeId]) -> None:
+        """Count the node as joined if a neighbour from before its restart is known at a site.
+
+        This serves a node without seeds, which stores no record.
+        """
+        router = self._router
+        sites = frozenset(router.members[n].presence.site for n in former if n in router.members)
+        if self.site and sites - {""}:
+            self._record = JoinRecord(self.site, (), sites)
+
+    def forget(self) -> list[Effect]:
+        """Make the node join anew, as if it had never had a planned link."""
+        effects: list[Effect] = [Persist(JOINED_ROW, None)] if self._is_stored else []
+        self._record = None
+        self._is_stored = False
+        return effects
+
+    def is_gap(self, now: Instant) -> bool:
+        """Return whether the node has joined and has no open contact with an occupied site."""
+        if self._record is None or not self.has_joined:
+            return False
+        router = self._router
+        occupied = self._record.occupied
+        return not any(
+            occupied is None or router.node_at(site) or self._site_name(site) in occupied
+            for site in router.planned_peers(now).sites
+        )
+
+    def _site_name(self, site: int) -> str:
+        plan = self._router.plan
+        return plan.names[site] if plan else self._router.name_of(site_address(site))
+
+    def _reaches_gossip_limit(self, peers: Iterable[NodeId], now: Instant) -> bool:
+        """Return whether the mesh may extend beyond the neighbourhood that gossip describes."""
+        hops = self._router.gossip_hops
+        if hops is None:
+            return False
+        frontier = set(peers)
+        seen = {self._me, *frontier}
+        for _ in range(hops - 1):
+            frontier = {far for node in frontier for far in self._router.peers_of(node, now)} - seen
+            seen |= frontier
+        return bool(frontier)
