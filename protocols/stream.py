@@ -11,7 +11,8 @@ import msgspec
 from msgspec import Meta
 
 from protocols import Codec
-from protocols.bounds import Code, Text
+from protocols.appended import LastFieldOptional
+from protocols.bounds import Code, Nanoseconds, Text
 
 SEGMENT_BYTES_MAX = 131_072
 """Maximum number of data bytes in one stream segment (the maximum segment size)."""
@@ -24,6 +25,9 @@ WINDOW_BYTES = 4 << 20
 
 It allows about 160 Mb/s at a round-trip time of 200 ms.
 """
+
+NO_TICKET = 0
+"""The `ticket` with which an opener that has none asks for one. It is never valid."""
 
 Number: TypeAlias = Annotated[int, Meta(ge=0, le=1 << 62)]
 """A non-negative 62-bit integer, used for stream offsets, ids and counters."""
@@ -41,7 +45,7 @@ class Target(msgspec.Struct, frozen=True, array_like=True):
     port: Annotated[int, Meta(ge=0, le=65_535)] = 0
 
 
-class Segment(msgspec.Struct, frozen=True, array_like=True, tag="segment"):
+class Segment(LastFieldOptional, frozen=True, array_like=True, tag="segment"):
     """A piece of a stream's data, with an acknowledgement and window for the opposite direction."""
 
     stream: Number
@@ -56,15 +60,31 @@ class Segment(msgspec.Struct, frozen=True, array_like=True, tag="segment"):
     """Flow control limit: the stream offset up to which the other end may send."""
     target: Target | None = None
     """The service to connect to, which the opener includes until the peer replies; else None."""
+    ticket: Number | None = None
+    """The receiver's ticket, which accompanies `target`. Release 0.3.0 has no such field."""
 
 
-class Datagram(msgspec.Struct, frozen=True, array_like=True, tag="datagram"):
+class Datagram(LastFieldOptional, frozen=True, array_like=True, tag="datagram"):
     """An unreliable message within a stream, which is neither retransmitted nor put in order."""
 
     stream: Number
     data: Annotated[bytes, Meta(max_length=DATAGRAM_BYTES_MAX)]
     target: Target | None = None
     """The service to connect to, which the opener includes until the peer replies; else None."""
+    ticket: Number | None = None
+    """The receiver's ticket, which accompanies `target`, as in `Segment`."""
+
+
+class Retry(msgspec.Struct, frozen=True, array_like=True, tag="retry-stream"):
+    """A receiver's reply to an opening message whose ticket is not valid, with one that is."""
+
+    stream: Number
+    refused: Number
+    """The ticket of the message that this one answers."""
+    ticket: Number
+    """The ticket for this stream and for later ones."""
+    memory_ns: Nanoseconds
+    """Real time, until now, for which the receiver remembers every stream that it has accepted."""
 
 
 class Reset(msgspec.Struct, frozen=True, array_like=True, tag="reset"):
@@ -75,7 +95,7 @@ class Reset(msgspec.Struct, frozen=True, array_like=True, tag="reset"):
     message: Text
 
 
-StreamMessage: TypeAlias = Segment | Datagram | Reset
+StreamMessage: TypeAlias = Segment | Datagram | Retry | Reset
 """Any message on packet port "stream"."""
 
 STREAM: Codec[StreamMessage] = Codec(StreamMessage)

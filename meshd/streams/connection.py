@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import deque
 from dataclasses import dataclass
 
-from protocols.stream import SEGMENT_BYTES_MAX, WINDOW_BYTES, Segment, Target
+from protocols.stream import NO_TICKET, SEGMENT_BYTES_MAX, WINDOW_BYTES, Segment, Target
 from protocols.types import MILLISECOND, SECOND, Duration, Instant
 
 ACK_DELAY_NS = 200 * MILLISECOND
@@ -128,7 +128,9 @@ class Connection:
     to send to the peer.
     """
 
-    def __init__(self, stream: int, target: Target | None, now: Instant) -> None:
+    def __init__(
+        self, stream: int, target: Target | None, now: Instant, ticket: int | None = None
+    ) -> None:
         """Create one endpoint of a stream.
 
         Args:
@@ -136,12 +138,16 @@ class Connection:
             target: The service to connect to if this endpoint opens the stream, or None if it
                 accepts the stream.
             now: The current real time.
+            ticket: The opener's ticket (see `meshd.streams.admission`). With `NO_TICKET`, no data
+                is sent until the peer has issued one, or has accepted the stream without.
         """
         self.stream = stream
         self.target = target
         """The service to connect to, which every segment carries until the peer replies;
         then None.
         """
+        self.ticket = ticket
+        """The ticket that accompanies `target`; None once the peer has replied."""
         self._heard_at = self._last_sent_at = now
         # Sending
         self._unsent = bytearray()
@@ -211,7 +217,13 @@ class Connection:
     def on_heard(self, now: Instant) -> None:
         """Record that a packet has arrived from the peer, which shows that the stream is open."""
         self._heard_at = now
-        self.target = None
+        self.target = self.ticket = None
+
+    def reopen(self, ticket: int, now: Instant) -> None:
+        """Open the stream again with a new ticket, after the peer has refused the previous one."""
+        self.ticket = ticket
+        self._ack_at = now
+        self.retransmit_all()
 
     def on_segment(self, segment: Segment, now: Instant) -> None:
         """Process a segment from the peer: its acknowledgement, its receive window and its data.
@@ -253,7 +265,7 @@ class Connection:
             self._ack_at = None
             self._reported_ack = self._received
             self._reported_read = self._read
-        state = self._received, self._read + WINDOW_BYTES, self.target
+        state = self._received, self._read + WINDOW_BYTES, self.target, self.ticket
         return [Segment(self.stream, sent.offset, sent.data, sent.fin, *state) for sent in outgoing]
 
     def next_deadline(self) -> Instant:
@@ -277,6 +289,8 @@ class Connection:
     def _new_segments(self, now: Instant) -> list[_Sent]:
         """Split unsent data into segments, as far as the congestion and receive windows allow."""
         new: list[_Sent] = []
+        if self.ticket == NO_TICKET:
+            return new
         while (self._unsent or self._is_finishing) and not self._is_fin_sent:
             size = min(len(self._unsent), SEGMENT_BYTES_MAX, self._limit - self._offset)
             is_full = self.flight_bytes >= self._rtt.window_bytes

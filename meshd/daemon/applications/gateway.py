@@ -187,6 +187,9 @@ class ModelClient:
         self._informed_by = self.controller
         self.directory = directory
         self.located.set()
+        for assignment in directory.assignments if self.sessions else ():
+            if assignment.successor is not None:
+                self.messenger.prepare(assignment.successor)
         self.on_change()
 
     def on_refused(self, node: NodeId) -> None:

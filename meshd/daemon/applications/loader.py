@@ -46,6 +46,7 @@ class Applications:
         """Pass incoming stream packets to the applications, and host their tasks until
         cancelled.
         """
+        self._started_s = trio.current_time()
         async with trio.open_nursery() as self.nursery:
             self._context.driver.on_stream = lambda payload: self.streams.on_payload(payload)
             if any((self._context.home / name).exists() for name in (MODELS_FILE, TERMS_FILE)):
@@ -69,7 +70,7 @@ class Applications:
     def streams(self) -> MeshStreams:
         from meshd.daemon.applications.streams import MeshStreams
 
-        streams = MeshStreams(self._context, self.nursery, self._accept)
+        streams = MeshStreams(self._context, self.nursery, self._accept, self._started_s)
         self.nursery.start_soon(streams.watch_departures)
         return streams
 

@@ -60,6 +60,10 @@ class ModelMessenger:
         if (stream := self._stream(node)) is not None:
             stream.send_datagram(HEARTBEAT, always=True)
 
+    def prepare(self, node: NodeId) -> None:
+        """Open the stream to a node in advance, so that no message has to wait for a ticket."""
+        self._stream(node)
+
     async def accept(self, stream: MeshStream) -> None:
         """Read messages from a stream that a peer has opened, until the stream ends.
 

@@ -6,7 +6,7 @@ This module connects the sans-I/O `Connection` to the node's packet forwarding a
 from __future__ import annotations
 
 import math
-from collections import Counter, OrderedDict, deque
+from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Iterable
 
 import trio
@@ -14,8 +14,10 @@ from msgspec.structs import replace
 
 from meshd.core import Note, PayloadArrived, PayloadLost, PayloadOffered
 from meshd.core.refusals import refusal
+from meshd.daemon.applications.opening_log import OPENINGS_FILE, OpeningLog
 from meshd.daemon.context import DaemonContext
 from meshd.forwarding.batching import SMALL_BYTES
+from meshd.streams.admission import Admission, may_reopen
 from meshd.streams.connection import SILENCE_MAX_NS, Connection
 from protocols.bounds import DEAD_LINKS_MAX, TEXT_MAX
 from protocols.errors import MeshError, ProtocolError
@@ -23,15 +25,17 @@ from protocols.features import STREAM_PORT, STREAMS
 from protocols.forward import PacketIds
 from protocols.priority import Priority
 from protocols.stream import (
+    NO_TICKET,
     SEGMENT_BYTES_MAX,
     STREAM,
     Datagram,
     Reset,
+    Retry,
     Segment,
     StreamMessage,
     Target,
 )
-from protocols.types import SECOND, Instant, NodeId
+from protocols.types import SECOND, Duration, Instant, NodeId
 
 STREAMS_MAX = 1_024
 """Maximum number of open streams of each service (TCP, UDP, model serving) on one daemon."""
@@ -48,8 +52,8 @@ Release 0.2.0 counts all services towards `FROM_ONE_MAX`, so this leaves room fo
 TUNNELS = ("tcp", "udp")
 """The services whose streams are tunnels."""
 
-ENDED_MAX = 4_096
-"""Number of closed streams remembered as tombstones, so that a late packet cannot reopen one."""
+TICKETS_MAX = 4_096
+"""Number of nodes whose tickets a daemon keeps. The one that was issued first is dropped first."""
 
 PACKET_LIFETIME_NS = 30 * SECOND
 """Real time after which the mesh discards an undelivered packet of a stream."""
@@ -60,11 +64,17 @@ DATAGRAMS_HELD_MAX = 256
 DATAGRAMS_WAITING_MAX = 256
 """Maximum number of unread datagrams per stream. On overflow the oldest is dropped."""
 
+EARLY_DATAGRAMS_MAX = 64
+"""Number of its latest datagrams that an opener keeps, to resend them with a new ticket."""
+
 ROUTE_AROUND_S = 5.0
 """Time for which stream packets avoid a node that has missed its heartbeats.
 
 This is long enough for the mesh's own failure detector to notice the failure and take over.
 """
+
+_FORGOTTEN = "the other daemon has restarted or forgotten the stream; its data may have arrived"
+"""Message of the error that ends a stream which cannot safely be opened again."""
 
 Acceptor = Callable[["MeshStream", Target], Awaitable[None]]
 """Callback that handles a stream opened by another node, given the service that it asks for."""
@@ -96,6 +106,8 @@ class MeshStream:
         self.error: MeshError | None = None
         """The error with which the stream was reset, or None if it has not been reset."""
         self._datagrams: deque[bytes] = deque(maxlen=DATAGRAMS_WAITING_MAX)
+        self._early_datagrams: deque[bytes] = deque(maxlen=EARLY_DATAGRAMS_MAX)
+        self._opened_at = streams.read_clocks()
         self._streams = streams
         self._changed = trio.lowlevel.ParkingLot()
         self._timer = trio.CancelScope()
@@ -126,7 +138,23 @@ class MeshStream:
         if self.error is None and (always or self._streams.has_room()):
             self.used_at = trio.current_time()
             connection = self.connection
-            self._streams.send(self.node, Datagram(connection.stream, data, connection.target))
+            if connection.target is not None:
+                self._early_datagrams.append(data)
+            datagram = Datagram(connection.stream, data, connection.target, connection.ticket)
+            self._streams.send(self.node, datagram)
+
+    def on_retry(self, retry: Retry) -> None:
+        """Open the stream again with a new ticket, or reset it if it may have been accepted."""
+        if self.connection.ticket != NO_TICKET and not may_reopen(self._age_ns(), retry.memory_ns):
+            return self.reset(MeshError("stream-closed", _FORGOTTEN), notify_peer=False)
+        self.connection.reopen(retry.ticket, real_now())
+        self.flush()
+        for _ in range(len(self._early_datagrams)):
+            self.send_datagram(self._early_datagrams.popleft(), always=True)
+
+    def _age_ns(self) -> Duration:
+        clocks = zip(self._streams.read_clocks(), self._opened_at, strict=True)
+        return max(now - then for now, then in clocks)
 
     async def receive_some(self) -> bytes:
         """Wait for data and return it, or return b"" at the end of the stream.
@@ -184,6 +212,8 @@ class MeshStream:
         for segment in connection.poll(real_now()) if self.error is None else ():
             is_bulk = connection.unsent_bytes > 0 and len(segment.data) > SMALL_BYTES
             self._streams.send(self.node, segment, is_bulk=is_bulk)
+        if connection.target is None:
+            self._early_datagrams.clear()
         if self.error is not None or connection.is_closed:
             self._timer.cancel()
         else:
@@ -213,10 +243,13 @@ class MeshStream:
 class MeshStreams:
     """Manages all streams of one daemon: opens and accepts them, and demultiplexes their packets.
 
-    Each stream that another node opens is passed to the `accept` callback in a new task.
+    Each stream that another node opens is passed to the `accept` callback in a new task, at most
+    once. `started_s` is the time on trio's clock at which the daemon started.
     """
 
-    def __init__(self, context: DaemonContext, nursery: trio.Nursery, accept: Acceptor) -> None:
+    def __init__(
+        self, context: DaemonContext, nursery: trio.Nursery, accept: Acceptor, started_s: float
+    ) -> None:
         self._context = context
         self._nursery = nursery
         self._accept = accept
@@ -224,12 +257,17 @@ class MeshStreams:
         self._streams: dict[NodeId, dict[int, MeshStream]] = {}
         self._stopping: MeshError | None = None
         """The error with which tunnels are refused once the daemon is stopping."""
-        self._ended: OrderedDict[tuple[NodeId, int], Reset] = OrderedDict()
+        self._admission = Admission(context.laboratory.random_id(), round(started_s * SECOND))
+        self._log = OpeningLog(context.home / OPENINGS_FILE)
+        self._tickets: dict[NodeId, tuple[int, Instant | None]] = {}
+        """The latest ticket from each node, with the issue time of the node's presence by then."""
         self._avoided: dict[NodeId, tuple[float, Links]] = {}
 
     def open(self, node: NodeId, target: Target) -> MeshStream:
-        """Open a stream to a service on another node. Data can be written at once, with no
-        handshake.
+        """Open a stream to a service on another node. Data can be written at once.
+
+        It leaves in the first packet if this daemon has a ticket from the node, and otherwise one
+        round trip later.
 
         Raises:
             MeshError: "streams-full" if too many streams are open, or "node-too-old" if the node
@@ -238,8 +276,28 @@ class MeshStreams:
         self.check_node(node)
         if (error := self._make_room(node, target, UDP_SENDERS_MAX)) is not None:
             raise error
-        connection = Connection(self._context.laboratory.random_id(), target, real_now())
-        return self._add(node, connection, target)
+        number = self._context.laboratory.random_id()
+        return self._add(node, Connection(number, target, real_now(), self._ticket(node)), target)
+
+    def _ticket(self, node: NodeId) -> int:
+        """Return the ticket with which to open a stream to a node, or `NO_TICKET`.
+
+        A ticket from before a restart would fail the stream if the node is still down. So none is
+        used if the node is suspected, or has published a new presence since.
+        """
+        if node == self._context.me:
+            return self._admission.ticket
+        ticket, issued_at = self._tickets.get(node, (NO_TICKET, None))
+        is_alive = self._context.node.membership.verdict(node) is None
+        return ticket if is_alive and issued_at == self._presence_time(node) else NO_TICKET
+
+    def _presence_time(self, node: NodeId) -> Instant | None:
+        member = self._context.node.router.members.get(node)
+        return None if member is None else member.issued_at
+
+    def read_clocks(self) -> tuple[Instant, Instant]:
+        """Return trio's clock, which stops during a suspension, and the daemon's, which slews."""
+        return real_now(), self._context.clock.real()
 
     def close_tunnels(self) -> None:
         """Reset every tunnel and refuse new ones, because this daemon is stopping."""
@@ -343,6 +401,8 @@ class MeshStreams:
             if stream is not None:
                 stream.reset(MeshError(message.code, message.message), notify_peer=False)
             return
+        if isinstance(message, Retry):
+            return self._on_retry(stream, message) if stream is not None else None
         stream = stream or self._admit(node, message)
         if stream is None:
             return
@@ -353,24 +413,49 @@ class MeshStreams:
             stream.on_datagram(message.data)
 
     def _admit(self, node: NodeId, first: Segment | Datagram) -> MeshStream | None:
-        """Accept the new stream that a packet opens, or reply with a `Reset` and return None."""
-        final_reset = self._ended.get((node, first.stream))
-        if final_reset is None and first.target is None:
-            final_reset = Reset(first.stream, "stream-closed", "the other daemon has restarted")
-        if final_reset is None and first.target is not None:
-            error = self._make_room(node, first.target, FROM_ONE_MAX)
-            final_reset = None if error is None else Reset(first.stream, error.code, error.message)
-        if final_reset is not None:
-            self.send(node, final_reset)
+        """Accept the new stream that a packet opens, or send a refusal and return None."""
+        if (reply := self._refusal(node, first)) is not None:
+            self.send(node, reply)
             return None
         assert first.target is not None
+        self._admission.on_admitted(node, first.stream, real_now())
         stream = self._add(node, Connection(first.stream, None, real_now()), first.target)
-        self._nursery.start_soon(self._serve, stream, first.target)
+        is_logged = first.ticket is None and first.target.service != "udp"
+        self._nursery.start_soon(self._serve, stream, is_logged)
         return stream
 
-    async def _serve(self, stream: MeshStream, target: Target) -> None:
+    def _refusal(self, node: NodeId, first: Segment | Datagram) -> Reset | Retry | None:
+        """Return the reply to a packet of a stream that is not open, or None to accept it."""
+        admission = self._admission
+        if (final_reset := admission.final_reset(node, first.stream)) is not None:
+            return final_reset
+        if first.target is None or (first.ticket is None and self._log.has(node, first.stream)):
+            return Reset(first.stream, "stream-closed", "the other daemon has restarted")
+        if first.ticket is not None and not admission.is_valid(first.ticket):
+            memory_ns = admission.memory_ns(real_now())
+            return Retry(first.stream, first.ticket, admission.ticket, memory_ns)
+        error = self._make_room(node, first.target, FROM_ONE_MAX)
+        return None if error is None else Reset(first.stream, error.code, error.message)
+
+    def _on_retry(self, stream: MeshStream, retry: Retry) -> None:
+        """Take a new ticket, unless the reply is to an earlier attempt or brings no other one."""
+        is_current = stream.error is None and retry.refused == stream.connection.ticket
+        if not is_current or retry.ticket in (NO_TICKET, retry.refused):
+            return
+        self._tickets.pop(stream.node, None)
+        self._tickets[stream.node] = retry.ticket, self._presence_time(stream.node)
+        if len(self._tickets) > TICKETS_MAX:
+            del self._tickets[next(iter(self._tickets))]
+        stream.on_retry(retry)
+
+    async def _serve(self, stream: MeshStream, is_logged: bool) -> None:
         try:
-            await self._accept(stream, target)
+            if is_logged:
+                await self._log.add(stream.node, stream.connection.stream)
+        except MeshError as error:  # A tunnel may be the only way to reach a disk that is full.
+            self._context.driver.report(Note(error.code, {"message": error.message}))
+        try:
+            await self._accept(stream, stream.target)
         except MeshError as error:
             stream.reset(error)
 
@@ -429,9 +514,7 @@ class MeshStreams:
         del self._streams[node][number]
         if not self._streams[node]:
             del self._streams[node]
-        self._ended[node, number] = stream.final_reset()
-        if len(self._ended) > ENDED_MAX:
-            self._ended.popitem(last=False)
+        self._admission.on_ended(node, stream.final_reset())
 
 
 def _evict(streams: list[MeshStream]) -> None:
