@@ -1,0 +1,20 @@
+"""The check of all promises against one history, as a pure function."""
+
+from __future__ import annotations
+
+from sim.history.applications import check_models, check_streams
+from sim.history.entries import History
+from sim.history.jobs import check_jobs
+from sim.history.letters import check_letters
+from sim.history.operations import Anomaly, Operations
+
+
+def check_history(history: History) -> list[Anomaly]:
+    """Return every way in which a history breaks a promise, given the faults that it lists.
+
+    Promises that something happens eventually are checked against the final reads. A history
+    without any is checked for safety only.
+    """
+    operations = Operations.from_history(history)
+    checks = (check_jobs, check_letters, check_streams, check_models)
+    return [anomaly for check in checks for anomaly in check(operations)]

@@ -1,0 +1,197 @@
+"""The promises about jobs: an accepted job ends, once, with one correct result for each shard."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from sim.history.entries import (
+    CancelJob,
+    ForgetJob,
+    ReadGuardians,
+    ReadJob,
+    ReadResults,
+    StartJob,
+)
+from sim.history.operations import Anomaly, Operation, Operations, anomaly, grouped
+from sim.history.promises import KEPT, ONE_RESULT, STOP_IS_FINAL
+
+ENDS = ("completed", "failed", "cancelled")
+"""The statuses that a job's guardians have agreed on. `unknown` says that they could not."""
+
+
+def check_jobs(operations: Operations) -> Iterator[Anomaly]:
+    """Yield the anomalies among a history's jobs."""
+    reads = grouped(operations.all(ReadJob), lambda value: value.job)
+    results = grouped(operations.ok(ReadResults), lambda value: value.job)
+    guardians = grouped(operations.ok(ReadGuardians), lambda value: value.job)
+    cancels = grouped(operations.all(CancelJob), lambda value: value.job)
+    forgets = grouped(operations.all(ForgetJob), lambda value: value.job)
+    for name, submits in grouped(operations.all(StartJob), lambda value: value.job).items():
+        if not forgets[name]:
+            job = _Job(
+                operations, submits, reads[name], results[name], guardians[name], cancels[name]
+            )
+            yield from job.anomalies()
+        else:
+            until = forgets[name][0].begin
+            earlier = [read for read in results[name] if read.end < until]
+            yield from _Job(operations, submits, [], earlier, [], []).anomalies()
+
+
+@dataclass(frozen=True, slots=True)
+class _Job:
+    """All operations that name one job. Its submissions may differ if they share a bare id."""
+
+    operations: Operations
+    submits: list[Operation[StartJob]]
+    reads: list[Operation[ReadJob]]
+    results: list[Operation[ReadResults]]
+    guardians: list[Operation[ReadGuardians]]
+    cancels: list[Operation[CancelJob]]
+
+    @property
+    def name(self) -> str:
+        return self.submits[0].value.job
+
+    def anomalies(self) -> Iterator[Anomaly]:
+        yield from self._changed_results()
+        for read in self.results:
+            yield from self._wrong_results(read, self.submits)
+        for submit in self.submits:
+            if submit.is_ok and self._must_survive(submit):
+                yield from self._second_end(submit)
+                yield from self._outcome(submit)
+
+    def _must_survive(self, submit: Operation[StartJob]) -> bool:
+        """Return whether the disks that were lost leave an accepted job within its fault model."""
+        lost = self.operations.lost_disks(submit.begin)
+        if not submit.value.durable:
+            return not lost
+        later = (read.value.guardians for read in self.guardians if read.begin > submit.end)
+        groups = (submit.value.guardians, *later)
+        return all(2 * len(lost.intersection(group)) < len(group) for group in groups)
+
+    def _reads_of(self, submit: Operation[StartJob]) -> list[Operation[ReadJob]]:
+        """Return the reads of a submission's own attempt, at nodes that have kept their disks."""
+        lost = self.operations.lost_disks
+        return [
+            read
+            for read in self.reads
+            if read.is_ok
+            and (read.value.content, read.value.attempt)
+            == (submit.value.content, submit.value.attempt)
+            and (read.value.status in ENDS or read.node not in lost(submit.begin, read.end))
+        ]
+
+    # --- a stop is final ------------------------------------------------------------------------
+
+    def _second_end(self, submit: Operation[StartJob]) -> Iterator[Anomaly]:
+        """Find a read that contradicts the first report that a job has ended."""
+        restored = self.operations.struck(["rollback"], submit.begin)
+        reads = [read for read in self._reads_of(submit) if read.node not in restored]
+        told = [(read.value.status, read) for read in reads if read.value.status in ENDS]
+        ends: list[tuple[str, Operation[ReadJob | CancelJob]]] = [*told]
+        for cancel in self.cancels:
+            is_own = cancel.value.attempt == submit.value.attempt and cancel.node not in restored
+            if cancel.is_ok and is_own and not self._is_shared:
+                ends.append(("cancelled", cancel))
+        if not ends:
+            return
+        status, first = min(ends, key=lambda end: end[1].end)
+        for read in reads:
+            must_know = read.begin > first.end and (read.final or read.node == first.node)
+            if read.value.status != status and (must_know or read.value.status in ENDS):
+                what = f"job {self.name} was {status}, but {read.node} says {read.value.status}"
+                yield anomaly(STOP_IS_FINAL, what, first, read)
+                return
+
+    @property
+    def _is_shared(self) -> bool:
+        return len({submit.value.content for submit in self.submits}) > 1
+
+    # --- acknowledged means kept ----------------------------------------------------------------
+
+    def _outcome(self, submit: Operation[StartJob]) -> Iterator[Anomaly]:
+        """Check what the final reads say of an accepted job."""
+        finals = [read for read in self.reads if read.final and read.begin > submit.end]
+        own = [read for read in finals if read.is_ok and read.value.content == submit.value.content]
+        if not finals or any(read.value.attempt > submit.value.attempt for read in own):
+            return
+        ended = [
+            read for read in self._reads_of(submit) if read.final and read.value.status in ENDS
+        ]
+        if not ended:
+            seen = sorted({read.value.status for read in own}) or ["known to no node"]
+            yield anomaly(KEPT, f"job {self.name} is {' or '.join(seen)}", submit, *finals)
+        for read in finals:
+            is_other = read.is_ok and read.value.content != submit.value.content
+            if (
+                is_other
+                and read.node == submit.node
+                and not self.operations.lost_disks(submit.begin)
+            ):
+                yield anomaly(
+                    ONE_RESULT, f"{read.node} shows another job as {self.name}", submit, read
+                )
+        for read in ended:
+            if read.value.status == "cancelled" and not self._may_be_cancelled(submit):
+                yield anomaly(KEPT, f"job {self.name} was cancelled unasked", submit, read)
+            elif read.value.status == "completed":
+                yield from self._results_at_sink(submit, read)
+
+    def _may_be_cancelled(self, submit: Operation[StartJob]) -> bool:
+        is_asked = any(cancel.type != "fail" for cancel in self.cancels)
+        return is_asked or submit.node in self.operations.struck(["revoke"])
+
+    def _results_at_sink(
+        self, submit: Operation[StartJob], completed: Operation[ReadJob]
+    ) -> Iterator[Anomaly]:
+        """Check that the sink of a completed job has all its results, as the job lists them."""
+        sink = completed.value.sink
+        if sink in self.operations.lost_disks(self.submits[0].begin):
+            return
+        read = next((each for each in self.results if each.final and each.node == sink), None)
+        outputs = read.value.outputs if read else {}
+        if missing := sorted(submit.value.expected.keys() - outputs.keys()):
+            what = f"job {self.name} is completed, but {sink} has no result of shard {missing[0]}"
+            yield anomaly(KEPT, what, submit, completed)
+        if read is None:
+            return
+        yield from self._wrong_results(read, [submit]) if self._is_shared else ()
+        for shard, output in completed.value.outputs.items():
+            if outputs.get(shard, output) != output:
+                what = f"{completed.node} and {sink} disagree on shard {shard} of job {self.name}"
+                yield anomaly(ONE_RESULT, what, completed, read)
+                return
+
+    # --- one result for each shard --------------------------------------------------------------
+
+    def _changed_results(self) -> Iterator[Anomaly]:
+        """Find the results that a sink has replaced, without a retry or the loss of its disk."""
+        seen: dict[tuple[str, int], Operation[ReadResults]] = {}
+        retries = [each for each in self.submits if each.value.attempt > 1 and each.type != "fail"]
+        for read in self.results:
+            for shard, output in read.value.outputs.items():
+                last = seen.get((read.node, shard), read)
+                seen[read.node, shard] = read
+                if last.value.outputs[shard] == output:
+                    continue
+                is_retried = any(retry.begin < read.end for retry in retries)
+                if not is_retried and read.node not in self.operations.lost_disks(
+                    last.begin, read.end
+                ):
+                    what = f"the result of shard {shard} of job {self.name} changed at {read.node}"
+                    yield anomaly(ONE_RESULT, what, last, read)
+
+    def _wrong_results(
+        self, read: Operation[ReadResults], submits: list[Operation[StartJob]]
+    ) -> Iterator[Anomaly]:
+        """Find a result that is not the answer to any of these submissions."""
+        if self.operations.struck(["falsify"], before=read.end):
+            return
+        for shard, answer in (read.value.outputs | read.value.answers).items():
+            if all(submit.value.expected.get(shard) != answer for submit in submits):
+                what = f"shard {shard} of job {self.name} was not computed from the job's inputs"
+                yield anomaly(ONE_RESULT, what, *submits, read)
+                return

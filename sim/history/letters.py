@@ -1,0 +1,94 @@
+"""The promises about letters: a stored letter arrives, once, and in the order of its stream."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from sim.history.entries import AwaitDelivery, ConfirmLetter, PostLetter, ReceiveLetter
+from sim.history.operations import Anomaly, Operation, Operations, anomaly, grouped
+from sim.history.promises import KEPT, LETTERS_ONCE
+
+
+def check_letters(operations: Operations) -> Iterator[Anomaly]:
+    """Yield the anomalies among a history's letters."""
+    sends = {send.value.letter: send for send in operations.all(PostLetter)}
+    reads = [read for read in operations.ok(ReceiveLetter) if read.value.letter]
+    first_reads: dict[str, Operation[ReceiveLetter]] = {}
+    for read in sorted(reads, key=lambda read: read.end):
+        letter = read.value.letter
+        send = sends.get(letter)
+        if send is None or send.type == "fail" or send.value.destination != read.node:
+            yield anomaly(LETTERS_ONCE, f"{read.node} read {letter}, which nobody sent it", read)
+        else:
+            first_reads.setdefault(letter, read)
+    yield from _repeated(operations, reads, first_reads)
+    yield from _reordered(operations, sends, first_reads)
+    yield from _lost(operations, first_reads)
+
+
+def _repeated(
+    operations: Operations,
+    reads: list[Operation[ReceiveLetter]],
+    first_reads: dict[str, Operation[ReceiveLetter]],
+) -> Iterator[Anomaly]:
+    """Find the letters that were read after their reader had confirmed them."""
+    confirmations = grouped(operations.ok(ConfirmLetter), lambda value: value.letter)
+    for read in reads:
+        letter = read.value.letter
+        for confirmation in confirmations[letter]:
+            since = first_reads.get(letter, confirmation).begin
+            is_forgotten = read.node in operations.lost_disks(since, read.end)
+            if confirmation.end < read.begin and not is_forgotten:
+                what = f"{read.node} read {letter} again after confirming it"
+                yield anomaly(LETTERS_ONCE, what, confirmation, read)
+
+
+def _reordered(
+    operations: Operations,
+    sends: dict[str, Operation[PostLetter]],
+    first_reads: dict[str, Operation[ReceiveLetter]],
+) -> Iterator[Anomaly]:
+    """Find the letters that were read after one which was sent later in the same stream."""
+    latest: dict[tuple[str, str, str], Operation[PostLetter]] = {}
+    for letter, read in first_reads.items():
+        send = sends[letter]
+        if not send.value.stream:
+            continue
+        stream = (send.node, read.node, send.value.stream)
+        newest = latest.setdefault(stream, send)
+        if send.begin > newest.begin:
+            latest[stream] = send
+        elif send.is_ok and send.end < newest.begin:
+            lost = operations.lost_disks(send.begin, read.end)
+            if lost.isdisjoint((send.node, read.node)):
+                what = f"{read.node} read {newest.value.letter} before {letter}"
+                yield anomaly(LETTERS_ONCE, what, send, newest, read)
+
+
+def _lost(
+    operations: Operations, first_reads: dict[str, Operation[ReceiveLetter]]
+) -> Iterator[Anomaly]:
+    """Find the acknowledged letters that their receivers lack after emptying their mailboxes."""
+    emptied = {
+        read.node: read
+        for read in operations.ok(ReceiveLetter)
+        if read.final and not read.value.letter
+    }
+    receipts = {wait.value.letter for wait in operations.ok(AwaitDelivery)}
+    sends = operations.ok(PostLetter)
+    for send in sends:
+        letter = send.value
+        last = emptied.get(letter.destination)
+        if last is None or last.begin < send.end or letter.letter in first_reads:
+            continue
+        lost = operations.lost_disks(send.begin)
+        is_delivered = letter.letter in receipts
+        has_expired = last.invoked_at >= send.invoked_at + letter.lifetime_ns
+        # A delivered letter of a stream may still wait for an earlier one that the sender has lost.
+        needs_sender = not is_delivered or bool(letter.stream)
+        if letter.destination in lost or (needs_sender and send.node in lost):
+            continue
+        if is_delivered or not has_expired:
+            told = "delivered" if is_delivered else "accepted"
+            what = f"letter {letter.letter} was {told}, but {letter.destination} never read it"
+            yield anomaly(KEPT, what, send, last)
