@@ -75,6 +75,7 @@ from sim.engine.identity import (
     CertificateAuthorities,
     SignatureScheme,
     authenticator_of,
+    cipher_of,
     node_id,
     signer_of,
     verifier_of,
@@ -220,7 +221,8 @@ class World(Simulator):
 
     def _new_node(self, host: Host) -> Node:
         rng = random_stream(self.seed, host.name, "node", host.incarnation)
-        return self.node_type(host.config, rng, host.sign, self._verifier, host.authenticate)
+        keys = host.sign, self._verifier, host.authenticate
+        return self.node_type(host.config, rng, *keys, cipher=host.cipher)
 
     def _find_path(self, host: Host, request: FindPath) -> None:
         assert self._finder is not None
@@ -254,6 +256,7 @@ class World(Simulator):
         )
         sign = signer_of(scheme, self.seed, name, me)
         host = Host(index, config, sign, authenticator_of(scheme, self.seed, name, me), speed)
+        host.cipher = cipher_of(scheme, self.seed, name, me)
         host.blobs.keeps_released = self.options.keeps_released_blobs
         self.add_host(host)
         self._executors.append(HostExecutor(self, host, self.options.upsets_per_h))

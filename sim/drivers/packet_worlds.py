@@ -21,7 +21,8 @@ from meshd.node import Node
 from meshd.routing.plan_router import PlanRouter
 from meshd.sky import parse_duration
 from protocols.bounds import HOP_LIMIT_MAX
-from protocols.forward import MAC_BYTES, Hop, Packet, PacketIds
+from protocols.cipher import NONCE_BYTES
+from protocols.forward import TAG_BYTES, Hop, Packet, PacketIds
 from protocols.types import Duration, Instant, PacketId
 from sim.engine.fast_path import FastPath
 from sim.engine.hop_arithmetic import ComputedPacket, compute_packets
@@ -99,15 +100,16 @@ class PlannedWorld(PathWorld):
         self.links.add_computed(hops, np.array(at_sites))
 
     def _packet(self, name: PacketId, at: Instant, action: Send | Ping) -> Packet:
-        """Build a packet as it would leave its source, with a placeholder for its MAC."""
+        """Build a packet as it would leave its source, with placeholders for its nonce and tag."""
         source = self.hosts[action.source].id
         destination = self.hosts[action.destination].id
         port, payload, lifetime_ns, durable = packet_of(action)
+        payload += bytes(TAG_BYTES)
         return Packet(
             *(name, source, destination, port, payload, at, at + lifetime_ns, HOP_LIMIT_MAX),
             hops=(Hop(source, at),),
             durable=durable,
-            mac=bytes(MAC_BYTES),
+            mac=bytes(NONCE_BYTES),
         )
 
     def _offer(self, host: Host, offer: PayloadOffered, sent: PacketOutcome) -> None:

@@ -22,11 +22,13 @@ from meshd.core import CloseLink, PayloadArrived, PayloadOffered, SendFrame
 from meshd.forwarding.batching import PayloadBatcher
 from meshd.forwarding.custody import Key
 from meshd.forwarding.echo import PING_PORT, PONG_PORT, Echo
+from meshd.forwarding.encryption import Protection
 from meshd.forwarding.forwarder import ACK_MARGIN_NS
 from meshd.node import RESERVED_PORTS
 from meshd.routing.router import NextHop
 from protocols.bounds import HOP_LIMIT_MAX, PAYLOAD_BYTES_MAX
-from protocols.forward import Accepted, Hop, Packet, authentic
+from protocols.cipher import is_encrypted
+from protocols.forward import Accepted, Hop, Packet
 from protocols.priority import Priority
 from protocols.types import Duration, Instant
 from sim.engine.host import Host
@@ -104,10 +106,13 @@ class FastPath(LinkLayer):
         )
         if not _is_plain(packet) or len(offer.payload) > PAYLOAD_BYTES_MAX:
             return False
-        route = self._next_hop_and_link(host, node, packet)
-        if route is None or route[0].arrive > now + offer.lifetime_ns // 2:
+        encryption = node.forwarder.encryption
+        protection = encryption.choose(packet)
+        sealed = encryption.seal(packet, protection) if protection is Protection.ENCRYPTED else None
+        route = None if sealed is None else self._next_hop_and_link(host, node, sealed)
+        if sealed is None or route is None or route[0].arrive > now + offer.lifetime_ns // 2:
             return False
-        self._forward(host, authentic(packet, host.authenticate), *route)
+        self._forward(host, sealed, *route)
         return True
 
     def _on_frame(self, host: Host, link: Link, frame: bytes, transmission: Transmission) -> None:
@@ -149,10 +154,12 @@ class FastPath(LinkLayer):
         if not node.forwarder.is_news(packet, now):
             return False
         route = None
-        if (
-            packet.destination != me
-            and (route := self._next_hop_and_link(host, node, packet)) is None
-        ):
+        if packet.destination == me:
+            opened = node.forwarder.encryption.open(packet) if is_encrypted(packet) else None
+            if opened is None:
+                return False
+            packet = opened
+        elif (route := self._next_hop_and_link(host, node, packet)) is None:
             return False
         node.forwarder.note_received(packet)
         self._accept(host, sender, link, (packet.id, len(packet.hops)))

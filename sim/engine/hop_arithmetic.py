@@ -29,7 +29,8 @@ from meshd.forwarding.echo import PING_PORT, PONG_LIFETIME_NS, PONG_PORT
 from meshd.routing.route_cache import TREE_TICK_NS
 from meshd.routing.router import Router
 from protocols.bounds import HOP_LIMIT_MAX
-from protocols.forward import MAC_BYTES, Accepted, Hop, Packet, answer_id
+from protocols.cipher import NONCE_BYTES
+from protocols.forward import Accepted, Hop, Packet, answer_id
 from protocols.frame import LENGTH_BYTES
 from protocols.types import MICROSECOND, SECOND, SPEED_OF_LIGHT_KM_S, Duration, Instant, NodeId
 from sim.engine.links import HANDSHAKE_LIGHT_TIMES
@@ -191,7 +192,7 @@ def _pong(ping: _Leg, arrival: ComputedPacket, routes: _RouteFinder) -> _Leg | N
             request.payload,
         ),
         *(now, now + PONG_LIFETIME_NS, HOP_LIMIT_MAX, (Hop(request.destination, now),)),
-        mac=bytes(MAC_BYTES),
+        mac=bytes(NONCE_BYTES),
     )
     route = routes.steady(packet)
     if route is None:

@@ -14,6 +14,7 @@ from meshd.core import Event, FrameReceived, TimerFired
 from meshd.membership.membership import PRESENCE_TTL_NS
 from meshd.node import Node, NodeConfig
 from protocols.cid import cid_of
+from protocols.cipher import Cipher
 from protocols.errors import MeshError
 from protocols.forward import Authenticator
 from protocols.record import Body, Presence, Record, Signer, Statement, sign
@@ -269,6 +270,8 @@ class Host:
     sign: Signer
     authenticate: Authenticator
     speed: float = 1.0
+    cipher: Cipher | None = None
+    """The cipher of the node's packets, or None if the node cannot encrypt."""
     node: Node | None = None
     """The running node, or None while it is down."""
     is_dormant: bool = False

@@ -10,6 +10,7 @@ from __future__ import annotations
 from sim.invariants.blobs import FetchRetries
 from sim.invariants.bounds import ResourceBounds
 from sim.invariants.children import ChildResults
+from sim.invariants.encryption import PayloadSecrecy
 from sim.invariants.energy import EnergyConservation
 from sim.invariants.invariant import Invariant
 from sim.invariants.jobs import (
@@ -30,6 +31,7 @@ from sim.invariants.services import ServiceContinuity
 INVARIANTS: tuple[type[Invariant], ...] = (
     ForwardingRules,
     SourceAuthenticity,
+    PayloadSecrecy,
     CustodyConservation,
     LetterDelivery,
     RecordMonotonicity,

@@ -16,6 +16,7 @@ from protocols.priority import Priority
 from protocols.record import Verifier
 from protocols.types import Instant, LinkId, NodeId, PacketId
 from sim.engine.host import Host
+from sim.invariants.encryption import plain_text_of
 from sim.invariants.invariant import Invariant, require
 from sim.outcomes.recorder import OutcomeRecorder, packets_held_at
 
@@ -173,7 +174,7 @@ class CustodyConservation(Invariant):
         for key in [key for key in held if key not in before]:
             before[key] = local_time
             self._custodians[key[0]] += 1
-            self._taken(held[key].packet)
+            self._taken(host, held[key].packet)
         gone = [key for key in before if key not in held]
         if isinstance(event, Started) and "custody" in host.waived:
             self._settled.update(packet for packet, _ in gone)
@@ -188,11 +189,11 @@ class CustodyConservation(Invariant):
                 safe, "a packet stays in custody until delivered or dropped", host.name, key, event
             )
 
-    def _taken(self, packet: Packet) -> None:
+    def _taken(self, host: Host, packet: Packet) -> None:
         if packet.durable:
             self._durable.add(packet.id)
         if packet.port == PARCEL_PORT and len(packet.hops) == 1:
-            parts = protocols.PARCEL.decode(packet.payload).parts
+            parts = protocols.PARCEL.decode(plain_text_of(packet, host)).parts
             self._inside[packet.id] = {part.packet for part in parts}
 
     def _is_settled(self, packet: PacketId) -> bool:

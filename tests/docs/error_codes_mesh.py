@@ -328,6 +328,11 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
     },
     "Constellations, contacts and routes": {
+        "encryption-required": (
+            "One end of the packet runs with `require_encryption`, and the other end cannot "
+            "encrypt or is not known to.",
+            "Upgrade the node that `meshd nodes` marks as unencrypted, or turn the setting off.",
+        ),
         "no-route": (
             "The contact plan has no route to the destination.",
             "Run `meshd route --explain` to see why.",

@@ -32,6 +32,12 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "unknown-node",
         ),
         Limit(
+            "payloads that wait for the node at a site of a lattice to answer",
+            "meshd.forwarding:WAITING_MAX",
+            "",
+            "store-full",
+        ),
+        Limit(
             "packets that a node stores for forwarding",
             "meshd.forwarding:HELD_MAX",
             "",

@@ -40,6 +40,7 @@ from protocols.record import Body, Orbit, Record, Statement
 from protocols.tag import tag_of
 from protocols.types import HOUR, MINUTE, SECOND, Instant, JobId, PacketId
 from sim.engine.host import Host
+from sim.invariants.encryption import plain_text_of
 from sim.scenario.actions import Submit
 from sim.world import World, WorldOptions, post_letter, submit_job
 from tests.odd_peers.alterations import Alterations, plain
@@ -130,7 +131,7 @@ def _contents(frame: bytes, host: Host) -> Iterator[tuple[type, Any]]:
     message = protocols.LINK.decode(frame)
     yield type(message), message
     if isinstance(message, Packet) and message.destination == host.id and len(message.hops) == 1:
-        payload = getattr(protocols, message.port.upper()).decode(message.payload)
+        payload = getattr(protocols, message.port.upper()).decode(plain_text_of(message, host))
         yield type(payload), payload
         if isinstance(payload, Finished) and payload.receipt:
             yield WorkReceipt, receipt.read_receipt(payload.receipt)

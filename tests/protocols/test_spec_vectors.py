@@ -16,18 +16,22 @@ from typing import Any
 
 import msgspec
 import pytest
-from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM, ChaCha20Poly1305
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 from message_types import WRITTEN_OUT, describe
 from msgspec.inspect import StructType, TupleType, UnionType, VarTupleType, type_info
 
 import protocols
 from meshd.adapters.identity import Identity, verify
-from meshd.adapters.packet_auth import PairwiseMac
+from meshd.adapters.packet_auth import KeyAgreement, PairwiseMac
+from meshd.adapters.packet_cipher import PairwiseCipher
 from meshd.trust.certificates import seal, verify_certificate
 from meshd.trust.policy import Operator, TrustPolicy
 from protocols import certificate as certificates
 from protocols import client, join, receipt, record, serve, stream
 from protocols.certificate import Certificate, SignedCertificate, decode_certificate
+from protocols.cipher import encrypt_packet
 from protocols.forward import MAC_BYTES, Packet, covered, is_authentic
 from protocols.frame import FrameDecoder, encode_frame
 from protocols.link import PROTOCOL, VERSION
@@ -202,6 +206,23 @@ def test_a_packet_is_of_the_first_key_to_the_second() -> None:
     (keys,) = (bytes.fromhex(text) for text in re.findall(r"`([0-9a-f]{128})`", SPEC))
     tag = ChaCha20Poly1305(keys[32:]).encrypt(bytes(12), b"", covered(packet))
     assert hmac.digest(keys[:32], tag, "sha256")[:MAC_BYTES] == packet.mac
+
+
+def test_an_encrypted_packet_is_of_the_first_key_to_the_second() -> None:
+    packet = protocols.LINK.decode(data_of(VECTORS["packet"][1]))
+    assert isinstance(packet, Packet)
+    rows = ("key of the direction", "nonce in `mac`", "encrypted `payload`")
+    key, nonce, payload = (data_of(re.findall(rf"\| {row} \| `(\w+)`", SPEC)[0]) for row in rows)
+    head = b"meshd/packet/1\n" + data_of(VECTORS["what a mac covers"][1])
+    aead = AESGCM(hmac.digest(key, nonce, "sha256"))
+    assert aead.decrypt(nonce[:12], payload, head) == packet.payload
+    source = Identity.from_seed(bytes.fromhex(KEYS[0][0]))
+    secret = KeyAgreement(source).secret_with(packet.destination)
+    assert secret is not None
+    label = f"meshd/payload/1\n{packet.source}\n{packet.destination}".encode()
+    assert HKDF(SHA256(), 32, None, label).derive(secret) == key
+    encrypted = encrypt_packet(packet, PairwiseCipher(source, lambda size: nonce))
+    assert encrypted == msgspec.structs.replace(packet, payload=payload, mac=nonce)
 
 
 def test_what_an_operator_signs_is_by_the_second_key() -> None:

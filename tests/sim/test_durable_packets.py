@@ -7,6 +7,7 @@ from sample_worlds import cabled, planned
 
 from protocols.types import MILLISECOND, SECOND, Duration
 from sim.experiment import open_scenario, run_experiment
+from sim.invariants.encryption import plain_text_of
 from sim.outcomes.parity import compare_outcomes
 from sim.world import World, WorldOptions, post_letter
 
@@ -17,7 +18,8 @@ def carried_over_a_crash(durable: bool) -> World:
     world.run_for(10 * SECOND)
     world.send("n0", "n2", b"hello", lifetime_ns=300 * SECOND, durable=durable)
     world.run_for(5 * SECOND)
-    assert [custody.packet.payload for custody in world.node("n1").forwarder.view()] == [b"hello"]
+    (held,) = world.node("n1").forwarder.view()
+    assert plain_text_of(held.packet, world.host("n2")) == b"hello"
     world.kill("n1")
     assert world.count_packets()["held"] == durable
     world.run_for(5 * SECOND)

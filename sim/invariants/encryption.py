@@ -1,0 +1,111 @@
+"""The invariant of end-to-end encryption: no relay can read what two encrypting nodes exchange."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from contextlib import suppress
+
+import msgspec
+
+import protocols
+from meshd.core import Effect, Event, SendFrame
+from meshd.core.roster import decode_entry
+from protocols import LinkMessage
+from protocols.cipher import decrypt_packet, is_encrypted
+from protocols.errors import ProtocolError
+from protocols.features import V4, can_decrypt
+from protocols.forward import Packet
+from protocols.gossip import Records
+from protocols.record import Presence, Record, Verifier
+from protocols.types import Instant, NodeId
+from sim.engine.host import Host
+from sim.invariants.invariant import Invariant, require
+
+PUBLIC_PORTS = ("report", "lattice.zone")
+"""The ports whose payloads the manual allows in plain text: loss reports and zones' loads."""
+
+TELLING_BYTES = 8
+"""Length from which a plain text is too long to occur in its ciphertext by chance."""
+
+_PACKET_TAGS = (b"\xa6packet", b"\xa6routed")
+"""The msgpack-encoded tags of packets, which follow an array header of one or three bytes."""
+
+_ENCODED_FEATURE = msgspec.msgpack.encode(V4)
+"""The bytes that occur in the presence of every node that decrypts."""
+
+
+class PayloadSecrecy(Invariant):
+    """Checks that a node which can encrypt sends no private payload that a relay could read.
+
+    The only exception is a destination that has at some time signed a presence without encryption.
+    """
+
+    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
+        super().__init__(reached, verifier)
+        self._unencrypted: set[NodeId] = set()
+        """The nodes that have not always advertised encryption."""
+
+    def after_event(
+        self,
+        host: Host,
+        event: Event,
+        message: LinkMessage | None,
+        effects: Sequence[Effect],
+        local_time: Instant,
+    ) -> None:
+        if host.cipher is None or not can_decrypt(host.config.features):
+            self._unencrypted.add(host.id)
+            return
+        if isinstance(message, Records):
+            for record in message.records:
+                self._note_presence(record)
+        for effect in effects:
+            if isinstance(effect, SendFrame) and _is_packet(effect.frame):
+                packet = protocols.LINK.decode(effect.frame)
+                if isinstance(packet, Packet) and len(packet.hops) == 1:
+                    self._check_sent(host, packet)
+
+    def _note_presence(self, record: Record) -> None:
+        """Exempt the author of a presence without encryption, which a faulty node may sign."""
+        if _ENCODED_FEATURE not in record.statement:
+            with suppress(ProtocolError):
+                statement = decode_entry(record).statement
+                if isinstance(statement.body, Presence):
+                    self._unencrypted.add(statement.author)
+
+    def _check_sent(self, host: Host, packet: Packet) -> None:
+        if packet.destination in self._unencrypted:
+            return
+        plain = plain_text_of(packet, host)
+        is_readable = not is_encrypted(packet) or (
+            len(plain) >= TELLING_BYTES and plain in packet.payload
+        )
+        require(
+            not is_readable or _is_public(packet.port, plain),
+            "no relay sees a private payload in plain text",
+            host.name,
+            packet.id,
+            packet.port,
+        )
+
+
+def plain_text_of(packet: Packet, end: Host) -> bytes:
+    """Return the payload of a genuine packet as its source or destination, `end`, can read it."""
+    if not is_encrypted(packet):
+        return packet.payload
+    opened = None if end.cipher is None else decrypt_packet(packet, end.cipher)
+    require(opened is not None, "both ends of a packet can decrypt it", end.name, packet.id)
+    assert opened is not None
+    return opened.payload
+
+
+def _is_packet(frame: bytes) -> bool:
+    return frame.startswith(_PACKET_TAGS, 1) or frame.startswith(_PACKET_TAGS, 3)
+
+
+def _is_public(port: str, payload: bytes) -> bool:
+    if port == "parcel":
+        parts = protocols.PARCEL.decode(payload).parts
+        return all(_is_public(part.port, part.payload) for part in parts)
+    return port in PUBLIC_PORTS or not payload
