@@ -57,6 +57,7 @@ from meshd.jobs.replicator import (
 from meshd.jobs.sink_failover import SinkFailover
 from meshd.jobs.splitter import Splitter
 from meshd.jobs.states import JobRow, JobStatus, JobView, Phase, job_specs
+from meshd.jobs.stealing import may_move
 from meshd.jobs.store import JobStore, persist_first
 from meshd.jobs.verification import sample_copies
 from meshd.placement.broker import ResourceBroker, ShardPlacement
@@ -81,7 +82,6 @@ from protocols.job import (
     ShardMessage,
     Yield,
 )
-from protocols.jobspec import PlacementSpec
 from protocols.types import SECOND, Instant, JobId, NodeId
 
 JOBS_MAX = 1_024
@@ -355,8 +355,8 @@ class JobCoordinator:
     def on_yield(self, source: NodeId, proposal: Yield, now: Instant) -> list[Effect]:
         """Move a queued shard to the idle node that its holder proposes (work stealing).
 
-        The proposal is ignored if the job has placement constraints, a user's rule placed the
-        shard, or the node is not eligible.
+        The proposal is ignored if the shard must stay where it is, a user's rule placed it, or the
+        node is not eligible.
         """
         job = self.store.jobs.get(proposal.job)
         number = proposal.shard
@@ -368,11 +368,10 @@ class JobCoordinator:
         work = spec.work(shard)
         if (
             job.shards[number].phase is not Phase.HELD
-            or spec.placement != PlacementSpec()
+            or not may_move(job, number, node, now)
             or self.broker.rule is not None
             or self._constraints.permanent_reasons(spec, (node,))
             or not stages.may_begin(job, number)  # Its inputs may have been lost meanwhile.
-            or node in stages.refused(job, number)
             or not self._loads.accepts(node, work.kind, job.sink, now)
         ):
             return []

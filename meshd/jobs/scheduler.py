@@ -145,7 +145,7 @@ class Scheduler:
             router.outages,
         )
         self.sink = Sink(me, receipts.take_byte_hops, router.pace, revision, self._has_ended)
-        self.stealing = WorkStealing(me, self.loads, self.runner, router.pace)
+        self.stealing = WorkStealing(me, self.loads, self.runner, router.pace, router.outages)
         self.host = zones and ChildHost(
             me, self.coordinator, self.sink, self.runner.child_refusal, router.pace
         )
@@ -210,7 +210,7 @@ class Scheduler:
         return None if latest is None else latest.row.status is not JobStatus.RUNNING
 
     def next_deadline(self) -> Instant | None:
-        parts = (self.coordinator, self.runner, self.replicator)
+        parts = (self.coordinator, self.runner, self.replicator, self.stealing)
         times = [part.next_deadline() for part in parts]
         if self.host and self.host.children:
             times.append(self.host.next_deadline())
@@ -229,7 +229,7 @@ class Scheduler:
         row = self.runner.supply.row(now)
         persisted = [] if row is None else [Persist(CRAFT_ROW, row)]
         gap_ns = self._health.scale_wait(BEACON_GAP_NS, BEACON_GAP_MAX_NS)
-        return [*persisted, *effects, *self.runner.beacon(now, gap_ns)]
+        return [*persisted, *effects, *self.stealing.review(now), *self.runner.beacon(now, gap_ns)]
 
     def _handle(self, event: Event, now: Instant) -> list[Effect]:
         coordinator = self.coordinator

@@ -396,6 +396,10 @@ class Router(ABC):
         """The nodes that are suspected of having failed or have been declared gone."""
         return self._verdicts.keys()
 
+    def is_gone(self, node: NodeId) -> bool:
+        """Return whether a node has been declared dead or has left the mesh."""
+        return self._verdicts.get(node) == "gone"
+
     @property
     def missing_neighbours(self) -> tuple[NodeId, ...]:
         """The neighbours whose link is down although their planned contact is still open."""
