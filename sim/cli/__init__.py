@@ -15,6 +15,7 @@ from sim.cli import (
     compare,
     fleet,
     grade,
+    history,
     judge,
     paper,
     path,
@@ -74,7 +75,7 @@ for section, kind, commands in (
     ("Look at a run", _Simulating, (view.view, plot.plot)),
     ("Read results", None, (compare.compare_, trace.trace, paper.figure)),
     ("Validate the model", _Simulating, (validate.validate, paper.reproduce, paper.field)),
-    ("Find bugs", _Simulating, (swarm.swarm, swarm.shrink, replay.replay)),
+    ("Find bugs", _Simulating, (swarm.swarm, swarm.shrink, history.history, replay.replay)),
     ("Look up", None, (scenarios.list_, scenarios.metrics, terminals.rain)),
 ):
     _Sections.sections[section] = tuple(command.__name__.rstrip("_") for command in commands)

@@ -23,6 +23,7 @@ from meshd.sky import parse_duration
 from protocols.errors import InputError
 from protocols.outage import PlannedOutage
 from protocols.types import Instant
+from sim.drivers.history_clients import HistoryClients
 from sim.drivers.job_client import JobClient
 from sim.drivers.mesh import Mesh
 from sim.drivers.mesh_operator import MeshOperator
@@ -30,6 +31,7 @@ from sim.drivers.packet_worlds import PacketWorld, PathWorld, PlannedCensus, Pla
 from sim.engine.planned_links import is_predictable
 from sim.engine.trace import TraceSink
 from sim.faults.announcements import announce_outage
+from sim.history.log import HistoryLog
 from sim.lazy_world import LazyWorld
 from sim.outcomes.lazy_census import LazyCensus
 from sim.outcomes.outcome import WHOLE_PEAK_COUNTER, Outcome, PacketOutcome, Sample
@@ -90,6 +92,10 @@ class NodeMesh:
         self.names = setting.names
         self.mode = mode
         self.world = world = build_world(scenario, setting, seed, mode)
+        has_history = scenario.liveness is not None and mode == "full"
+        self.history = HistoryLog(lambda: world.now, is_enabled=has_history)
+        """The requests of clients and their answers, if the scenario has a `liveness` table."""
+        self._clients = HistoryClients.attached_to(world, self.history) if has_history else None
         self.users = _users_of(world, scenario, setting)
         """The programs that use streams and served models, or None if the scenario has none."""
         self._census = _census_of(world, mode)
@@ -140,6 +146,8 @@ class NodeMesh:
             raise InputError("unsupported-action", message)
         if not isinstance(action, TRAFFIC):
             self.world.settle()
+        if self._clients:
+            self._clients.before_action(action)
         return perform(action) or ""
 
     async def sample(self) -> None:
@@ -181,6 +189,7 @@ class NodeMesh:
             broken=recorder.failures,
             trace_hash=world.trace.hash if self.mode == "full" else _hash_of(packets),
             mode=self.mode,
+            history=tuple(self.history.entries),
         )
         if not isinstance(world, LazyWorld):
             return self.users.added_to(outcome) if self.users else outcome
@@ -244,6 +253,8 @@ class NodeMesh:
             self.users.recovered_at = self.now
 
     def _check_liveness(self, action: Settled) -> None:
+        if self._clients:
+            self._clients.check_promises()
         self.world.check_liveness()
         if self.users and self.world.checker:
             self.users.check_liveness()

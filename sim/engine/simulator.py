@@ -119,6 +119,8 @@ class Simulator(ABC):
         """The names of the hosts that are permanently lost, and never start again."""
         self.revoked: set[str] = set()
         """The names of the hosts whose certificates have been revoked."""
+        self.on_request: Callable[[Host, Event], None] | None = None
+        """An observer of each injected event, which is called even if the node is down."""
         self.recorder = recorder
         self.checker = checker
         self.queue: EventQueue = CalendarQueue() if queue is None else queue
@@ -223,6 +225,8 @@ class Simulator(ABC):
         self.schedule(self.now, self._arrive_from_outside, (host, event))
 
     def _arrive_from_outside(self, host: Host, event: Event) -> None:
+        if self.on_request:
+            self.on_request(host, event)
         if host.node is not None:
             self.deliver(host, event)
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from protocols.types import Duration, Instant
+from sim.history.entries import Entry
 
 LATENESS_COUNTER = "late_ms_worst"
 """Name of the real driver's counter for its worst lag behind real time, in milliseconds."""
@@ -192,3 +193,5 @@ class Outcome(msgspec.Struct, frozen=True):
     """Number of further nodes, which `nodes` does not list because they never became whole."""
     streams: tuple[StreamOutcome, ...] = ()
     requests: tuple[RequestOutcome, ...] = ()
+    history: tuple[Entry, ...] = ()
+    """The clients' requests and answers. Only the heap driver records them, with `liveness`."""

@@ -58,6 +58,10 @@ SIMULATION_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "Use another driver: the `real` driver writes no traces.",
         ),
         "no-figure": ("The run has no figure of this name.", "Choose one that the message lists."),
+        "bad-history": (
+            "The run has no history of its clients, or a line of the file is not an entry.",
+            "Run a scenario with `[liveness]` under the heap driver, or correct the line.",
+        ),
         "bad-run": ("The run's folder is corrupt.", "Repeat the run."),
         "bad-trace": ("The trace is corrupt.", "Repeat the run."),
         "mixed-runs": (
