@@ -71,7 +71,10 @@ class ModelSpec(msgspec.Struct, frozen=True, array_like=True):
     """The description of a served model, with everything that a node needs to load a replica."""
 
     id: Number
-    """The id by which other messages refer to the model. It is new each time a name is served."""
+    """The id by which other messages refer to the model. It is new each time a name is served.
+
+    Of two models with one name, the one with the higher id stays.
+    """
     name: ModelName
     kind: Literal["onnx", "chat"]
     parts: Annotated[tuple[ModelPart, ...], Meta(min_length=1, max_length=MODEL_STAGES_MAX)]
@@ -155,7 +158,7 @@ class Usage(msgspec.Struct, frozen=True, array_like=True):
     """The longest extra delay that a handover has caused the client, in real time."""
 
 
-class Locate(msgspec.Struct, frozen=True, array_like=True, tag="locate"):
+class Locate(LastFieldOptional, frozen=True, array_like=True, tag="locate"):
     """A client's subscription to a model's directory, repeated for as long as it uses the model.
 
     The controller replies with the current `Directory`, and sends a new one whenever it changes.
@@ -163,6 +166,8 @@ class Locate(msgspec.Struct, frozen=True, array_like=True, tag="locate"):
 
     name: ModelName
     usage: Usage
+    is_probe: bool | None = None
+    """Whether the sender is another controller, which wants one reply and no replica."""
 
 
 class ReplicaAssignment(msgspec.Struct, frozen=True, array_like=True):
@@ -225,7 +230,7 @@ class ReplicaPlacement(msgspec.Struct, frozen=True, array_like=True):
     """The (node, stage) pair of every ready replica."""
 
 
-class ControlState(msgspec.Struct, frozen=True, array_like=True, tag="control"):
+class ControlState(LastFieldOptional, frozen=True, array_like=True, tag="control"):
     """The latest term that the sender knows. It serves as an update, a heartbeat and a reply."""
 
     term: ControlTerm
@@ -234,6 +239,8 @@ class ControlState(msgspec.Struct, frozen=True, array_like=True, tag="control"):
     deployment: Tensors = b""
     """The model's encoded deployment, or nothing if the receiver has it or does not need it."""
     placement: ReplicaPlacement | None = None
+    reason: Code | None = None
+    """The reason why a tombstone's model was cancelled, or None if its owner has stopped it."""
 
 
 # --- frames ---------------------------------------------------------------------------------------

@@ -168,9 +168,11 @@ class ServedModel(msgspec.Struct):
     begun_at: str | None = None
     """Time at which serving began; null if another daemon controls the model."""
     code: str = ""
-    """Error code of the latest replica failure; empty if there is none."""
+    """Error code of the latest replica failure, or `name-conflict` if the model has replaced one
+    that was served from this daemon; otherwise empty.
+    """
     message: str = ""
-    """Human-readable reason why the model is not fully available; otherwise empty."""
+    """Human-readable reason why the model is not fully available, or for `code`; else empty."""
     replicas: list[ReplicaRow] = []
     """The model's replicas, sorted by stage."""
     clients: list[ClientRow] = []

@@ -6,7 +6,7 @@ from typing import Annotated, Any
 
 import typer
 
-from meshd.adapters.terminal import print_json, print_line, print_status
+from meshd.adapters.terminal import print_json, print_line, print_status, print_warning
 from meshd.cli.completion import complete_model
 from meshd.cli.output import Home, Json, print_fields, print_table
 from meshd.client.connection import Client, served_path
@@ -40,6 +40,13 @@ def ls(home: Home = None, json: Json = False) -> None:
         [(row["name"], row["kind"], row["keeper"], *_state(row)) for row in models],
         "no models; serve one with: meshd serve MODEL --over CITY",
     )
+    for model in models:
+        _warn_of_conflict(model)
+
+
+def _warn_of_conflict(model: dict[str, Any]) -> None:
+    if model.get("code") == "name-conflict":
+        print_warning(f"{model['name']}: {model['message']}")
 
 
 def _state(model: dict[str, Any]) -> tuple[object, ...]:
@@ -62,6 +69,7 @@ def status(name: Name, home: Home = None, json: Json = False) -> None:
     fields = [("model", f"{model['name']} ({model['kind']})"), ("controller", model["keeper"])]
     if model["status"] == "elsewhere":
         print_fields(fields)
+        _warn_of_conflict(model)
         return print_status(f"its replicas and clients are known at {model['keeper']}")
     state = ": ".join(filter(None, (model["status"], model["message"])))
     print_fields([*fields, ("status", state), ("over", ", ".join(model["over"]) or None)])

@@ -18,6 +18,9 @@ MODELS_FILE = "models.json"
 TERMS_FILE = "model-terms.json"
 """Name of the file in the daemon's home that says which nodes control its and others' models."""
 
+TOMBSTONES_FILE = "ended-models.json"
+"""Name of the file in the daemon's home that lists the models that it knows to have ended."""
+
 MODELS_MAX = 16
 """Maximum number of models for which one daemon can be the controller."""
 

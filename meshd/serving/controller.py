@@ -92,6 +92,8 @@ class Deployment(msgspec.Struct, frozen=True):
     """Maximum number of replicas for each place, which autoscaling may reach under load."""
     avoids_old_nodes: bool = False
     """Whether nodes before release 0.3.0 host replicas only if no other node can."""
+    origin_certificate: tuple[NodeId, int] | None = None
+    """The operator and serial number of the origin's latest known certificate, if it has one."""
 
 
 @dataclass(slots=True)
@@ -240,14 +242,12 @@ class ModelController:
         if node not in self.clients and len(self.clients) >= CLIENTS_MAX:
             message = f"it has {CLIENTS_MAX:,} clients already"
             return [(node, Directory(self._spec.name, None, message=message))]
-        self.clients[node] = Subscriber(usage, now, self._directory(node))
-        return [(node, self._directory(node))]
+        self.clients[node] = Subscriber(usage, now, self.directory_for(node))
+        return [(node, self.directory_for(node))]
 
-    def stop(self) -> Outgoing:
-        """Return the messages that unload all replicas and tell all clients that serving
-        has ended.
-        """
-        gone = Directory(self._spec.name, None, message="it was stopped")
+    def stop(self, why: str) -> Outgoing:
+        """Return the messages that unload all replicas and tell all clients why serving ends."""
+        gone = Directory(self._spec.name, None, message=why)
         unloads: Outgoing = [(node, Unload(self._spec.id, stage)) for node, stage in self.replicas]
         return unloads + [(node, gone) for node in self.clients]
 
@@ -385,13 +385,13 @@ class ModelController:
         """Return a directory update for each client whose directory has changed."""
         outgoing: Outgoing = []
         for node, client in self.clients.items():
-            directory = self._directory(node)
+            directory = self.directory_for(node)
             if directory != client.last_directory:
                 client.last_directory = directory
                 outgoing.append((node, directory))
         return outgoing
 
-    def _directory(self, client: NodeId) -> Directory:
+    def directory_for(self, client: NodeId) -> Directory:
         """Build the directory for a client: the assignments and ready replicas that it may use."""
         own = self._assigners.get(Place(client, node=client))
         assignments = [

@@ -103,6 +103,12 @@ class ControllerGroup:
         """Replace the term with a tombstone, which is retransmitted until every peer has it."""
         self._begin_term(controller=self._me, standbys=(), is_stopped=True)
 
+    def inform(self, nodes: Iterable[NodeId]) -> None:
+        """Retransmit the tombstone to further nodes too, as far as there is room for peers."""
+        for node in nodes:
+            if node != self._me and len(self._peers) < PEERS_MAX:
+                self._peers.setdefault(node, None)
+
     def on_state(self, node: NodeId, state: ControlState) -> Outgoing:
         """Adopt a peer's term if it is newer, and return the reply that the peer is owed."""
         if _precedence(state.term) > _precedence(self.term):
@@ -112,7 +118,8 @@ class ControllerGroup:
         self.is_current = True
         self.placement = state.placement or self.placement
         self._liveness.on_heard(node)
-        if state.term == self.term and not (self.is_member and node in self.term.members):
+        is_informed = state.term == self.term or state.term.is_stopped
+        if is_informed and not (self.is_member and node in self.term.members):
             self._peers.pop(node, None)
         elif node in self._peers or len(self._peers) < PEERS_MAX:
             self._peers[node] = state.term

@@ -92,6 +92,14 @@ class Trust:
         """
         return self._excluded.get(node, "")
 
+    def is_revoked(self, node: NodeId) -> bool:
+        """Return whether the latest known certificate of a node, which may be this one, is revoked.
+
+        Unlike `distrust_reason`, this also covers a certificate that had expired before.
+        """
+        known = self._certificates.get(node)
+        return known is not None and known.serial in self._revoked.get(NodeId(known.operator), ())
+
     @property
     def revoked(self) -> dict[NodeId, tuple[int, ...]]:
         """The serial numbers of the revoked certificates known to this node, sorted, by

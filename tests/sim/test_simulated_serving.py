@@ -152,7 +152,7 @@ def test_a_daemon_refuses_odd_deployments_and_more_groups_than_its_limit(
         (group,) = world.applications_of(origin).serving.controllers.groups.own()
         user = world.applications_of(world.host("user")).serving.controllers
         for model, replicas in enumerate((1 << 40, 1, 1, 1)):
-            spec = replace(group.deployment.spec, id=model)
+            spec = replace(group.deployment.spec, id=model, name=f"model-{model}")
             deployment = replace(group.deployment, spec=spec, replicas=replicas)
             term = replace(group.term, model=model, standbys=(world.host("user").id,))
             for encoded in (b"\xc1", msgspec.msgpack.encode(deployment)):

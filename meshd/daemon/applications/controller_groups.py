@@ -6,30 +6,32 @@ copy of the model's blobs, from which a new controller supplies its replicas.
 
 from __future__ import annotations
 
-from collections import deque
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 
 import msgspec
+from msgspec.structs import replace
 
 from meshd.adapters.atomic_file import write_atomically
 from meshd.api.serving_schema import PLACES_MAX, REPLICAS_MAX
-from meshd.core import BlobFailed, BlobWanted
+from meshd.core import BlobFailed, BlobWanted, Note
 from meshd.daemon.applications.model_workers import PATIENCE_NS, release_blobs
 from meshd.daemon.applications.streams import real_now
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.model_names import MODELS_MAX, TERMS_FILE
+from meshd.daemon.model_names import MODELS_MAX, TERMS_FILE, TOMBSTONES_FILE
 from meshd.serving.controller import Deployment, ModelController, Outgoing
 from meshd.serving.coverage import CoverageReader, Place
 from meshd.serving.failover import ControllerGroup, SavedGroup
+from meshd.serving.tombstones import NAME_CONFLICT, REVOKED, Tombstone, Tombstones, explanation_of
 from protocols import cid as cids
+from protocols.certificate import decode_certificate
 from protocols.errors import MALFORMED, ProtocolError
 from protocols.features import JOBS_3
 from protocols.serve import ControlState, ControlTerm
 from protocols.types import SECOND, Cid, Duration, Instant, NodeId
 
 GROUPS_MAX = 256
-"""Maximum number of models for which a daemon is a standby controller or keeps a tombstone."""
+"""Maximum number of models for which a daemon is a standby or retransmits a tombstone."""
 
 REFETCH_NS = 30 * SECOND
 """Real time after which a standby retries the fetch of a model's blob that has failed."""
@@ -46,12 +48,14 @@ class ControllerGroups:
     def __init__(self, context: DaemonContext, controllers: Mapping[str, ModelController]) -> None:
         self.by_model: dict[int, ControllerGroup] = {}
         """The groups by model id."""
+        self.tombstones = Tombstones()
+        self.on_ended: Callable[[Tombstone], None] = lambda tombstone: None
+        """Callback for each model of whose end this daemon learns."""
         self._context = context
         self._controllers = controllers
         self._path = context.home / TERMS_FILE
         self._saved: list[SavedGroup] = []
-        self._tombstones: deque[ControlTerm] = deque(maxlen=GROUPS_MAX)
-        """The last terms of forgotten models, which a delayed message must not bring back."""
+        self._tombstones_path = context.home / TOMBSTONES_FILE
         self._pinned: dict[int, list[Cid]] = {}
         self._retry_at: dict[Cid, Instant] = {}
         self._failures = 0
@@ -63,21 +67,53 @@ class ControllerGroups:
             each for each in self.by_model.values() if each.is_member and each.term.origin == me
         ]
 
+    def has_lost(self, name: str) -> bool:
+        """Return whether the last model served from here under a name has lost it to another."""
+        tombstone = self.tombstones.latest_named(name)
+        if tombstone is None or not tombstone.is_own or tombstone.reason != NAME_CONFLICT:
+            return False
+        return all(each.deployment.spec.name.lower() != name.lower() for each in self.own())
+
     def restore(self, own: list[Deployment]) -> None:
         """Rejoin the saved groups, given the saved deployments that were served from here."""
         me = self._context.me
-        self._saved = self._context.restore_failures.read_list(
-            self._path,
-            list[SavedGroup],
-            loss="stopped models may return",
-            advice="delete the file, and check which models are served: meshd model ls",
-        )
+        read_list = self._context.restore_failures.read_list
+        loss = "stopped models may return"
+        advice = "delete the file, and check which models are served: meshd model ls"
+        self._saved = read_list(self._path, list[SavedGroup], loss, advice)
+        self.tombstones.restore(read_list(self._tombstones_path, list[Tombstone], loss, advice))
+        own_ids = {deployment.spec.id for deployment in own}
         for saved in self._saved:
-            if saved.term.is_stopped or saved.term.origin != me or saved.deployment in own:
+            if saved.term.is_stopped or saved.term.origin != me or saved.term.model in own_ids:
                 self.by_model[saved.term.model] = ControllerGroup(me, saved)
         for deployment in own:
             if deployment.spec.id not in self.by_model:
                 self.found(deployment)
+        for model, group in self.by_model.items():  # A crash may come between the files' writes.
+            if group.term.is_stopped:
+                self.bury(group.term, "")
+            elif self.tombstones.get(model):
+                group.stop()
+
+    def stop(self, group: ControllerGroup, reason: str = "") -> None:
+        """End a group's model for good, for a `Tombstone.reason`."""
+        group.stop()
+        self.bury(group.term, reason)
+
+    def bury(self, term: ControlTerm, reason: str) -> None:
+        """Record a model's tombstone if it is news, and report a cancellation to its group."""
+        context = self._context
+        tombstone = Tombstone(term, reason)
+        if (group := self.by_model.get(term.model)) is not None:
+            is_own = group.term.origin == context.me
+            tombstone = Tombstone(term, reason, group.deployment.spec.name, is_own)
+        if not self.tombstones.add(tombstone):
+            return
+        if group is not None and reason:
+            fields = {"model": tombstone.name, "origin": group.term.origin, "reason": reason}
+            message = explanation_of(reason)
+            context.driver.report(Note("model-cancelled", {**fields, "message": message}))
+        self.on_ended(tombstone)
 
     def found(self, deployment: Deployment) -> None:
         """Create the group of a model that is served from this daemon."""
@@ -93,8 +129,11 @@ class ControllerGroups:
         """
         context = self._context
         term = state.term
+        if term.is_stopped:
+            self.bury(term, state.reason or "")
         if term.model not in self.by_model:
-            term = next((each for each in self._tombstones if each.model == term.model), term)
+            if not term.is_stopped and (tombstone := self.tombstones.get(term.model)):
+                return [(node, tombstone.message)]
             if context.me not in term.members:
                 return [] if state.is_reply else [(node, ControlState(term, is_reply=True))]
             is_willing = context.config.accepts_remote_jobs or term.origin == context.me
@@ -102,7 +141,40 @@ class ControllerGroups:
                 return []
             saved = SavedGroup(_parse_deployment(state), term)
             self.by_model[term.model] = ControllerGroup(context.me, saved)
-        return self.by_model[term.model].on_state(node, state)
+        return self._with_reason(term.model, self.by_model[term.model].on_state(node, state))
+
+    def _with_reason(self, model: int, states: Outgoing) -> Outgoing:
+        """Add to a group's messages why its model was cancelled, if it was."""
+        tombstone = self.tombstones.get(model)
+        if tombstone is None or not tombstone.reason:
+            return states
+        return [(node, replace(state, reason=tombstone.reason)) for node, state in states]
+
+    def can_take_tombstones(self, node: NodeId) -> bool:
+        """Return whether a node is known to understand `ControlState`."""
+        member = self._context.node.router.members.get(node)
+        return member is not None and JOBS_3 in member.presence.features
+
+    def _is_origin_revoked(self, group: ControllerGroup) -> bool:
+        """Return whether a model's origin is revoked, and keep track of its certificate.
+
+        A node that has restarted never sees the presence of a revoked origin, so it relies on the
+        stored serial number. It does so only as the controller: until then the origin may still
+        appear with a newer certificate.
+        """
+        node = self._context.node
+        origin = group.term.origin
+        member = node.router.members.get(origin)
+        if member is not None and member.presence.certificate is not None:
+            shown = decode_certificate(member.presence.certificate)
+            latest = NodeId(shown.operator), shown.serial
+            group.deployment = replace(group.deployment, origin_certificate=latest)
+        if self._context.node.trust.is_revoked(origin):
+            return True
+        stored = group.deployment.origin_certificate
+        if stored is None or member is not None or not (group.is_controller and group.is_current):
+            return False
+        return stored[1] in node.trust.revoked.get(stored[0], ())
 
     def _make_room(self) -> bool:
         """Return whether another group fits, after evicting the oldest tombstone if necessary."""
@@ -116,7 +188,11 @@ class ControllerGroups:
         outgoing: Outgoing = []
         for group in self.by_model.values():
             view = _MeshView(self._context, group.deployment, self._controllers)
-            outgoing += group.advance(view, real_now())
+            states = group.advance(view, real_now())
+            if group.is_member and self._is_origin_revoked(group):
+                self.stop(group, REVOKED)
+                states = group.advance(view, real_now())
+            outgoing += self._with_reason(group.term.model, states)
             if group.is_member:
                 self._pin_blobs(group)
         for model in list(self._pinned):
@@ -125,15 +201,17 @@ class ControllerGroups:
         return outgoing
 
     def save(self) -> None:
-        """Forget the finished groups, and write those that have peers to disk if they changed.
+        """Forget the finished groups, and store the tombstones and the groups that have peers.
 
         Raises:
             MeshError: "unwritable-file" if they cannot be written.
         """
+        if not self.tombstones.is_saved:
+            write_atomically(self._tombstones_path, msgspec.json.encode(self.tombstones.all))
+            self._context.restore_failures.clear(self._tombstones_path)
+            self.tombstones.is_saved = True
         for finished in [each.term for each in self.by_model.values() if each.is_finished]:
             del self.by_model[finished.model]
-            if finished.is_stopped:
-                self._tombstones.append(finished)
         groups = (group.saved for group in self.by_model.values())
         saved = [each for each in groups if each.peers]
         if saved != self._saved:
@@ -235,6 +313,7 @@ def _parse_deployment(state: ControlState) -> Deployment:
         cids.check(cid, ProtocolError)
     is_bounded = 1 <= deployment.replicas <= deployment.replicas_max <= REPLICAS_MAX
     is_bounded &= len(deployment.places) <= PLACES_MAX and 0 <= deployment.begun_at < 1 << 63
+    is_bounded &= 0 <= (deployment.origin_certificate or ("", 0))[1] < 1 << 63
     if not is_bounded or deployment.spec.id != state.term.model:
         raise ProtocolError("bad-message", "a model's deployment is out of bounds")
     return deployment

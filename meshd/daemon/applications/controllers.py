@@ -18,12 +18,14 @@ from meshd.core import ModelsChanged, Note
 from meshd.core.refusals import refusal
 from meshd.daemon.applications.controller_groups import ControllerGroups, coverage_reader_of
 from meshd.daemon.applications.messenger import ModelMessenger
+from meshd.daemon.applications.name_conflicts import NameConflicts
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.model_names import MODELS_FILE, MODELS_MAX, published_models
 from meshd.routing.region import RegionQuery
 from meshd.serving.controller import Deployment, ModelController, Outgoing
 from meshd.serving.coverage import Place
 from meshd.serving.failover import ControllerGroup
+from meshd.serving.tombstones import REVOKED, explanation_of, new_model_id
 from meshd.sky.places import place_in
 from meshd.sky.regions import RADIUS_KM, find_region
 from meshd.sky.sky import Sky
@@ -37,6 +39,9 @@ from protocols.types import MILLISECOND, NodeId
 TICK_S = 0.2
 """Interval, in real seconds, at which each controller re-evaluates its replica assignments."""
 
+IDLE_TICK_S = 5.0
+"""Interval at which a daemon with tombstones but no groups checks that their models have ended."""
+
 _NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,63}", re.ASCII)
 """Pattern for a valid model name: 1 to 64 letters, digits, dots, underscores and hyphens."""
 
@@ -48,6 +53,7 @@ class ModelControllers:
         self.kept: dict[str, ModelController] = {}
         """The running controllers, keyed by model name."""
         self.groups = ControllerGroups(context, self.kept)
+        self._conflicts = NameConflicts(context, self.groups)
         self._saved: list[Deployment] = []
         self._save_error = ""
         self._context = context
@@ -86,8 +92,9 @@ class ModelControllers:
             for name, controller in self.kept.items():
                 if (group := self._group_of(controller)).is_current:
                     self._advance_controller(name, controller, group)
-            self._advance_groups([])
-            with trio.move_on_after(TICK_S if self.groups.by_model else float("inf")):
+            self._advance_groups(self._conflicts.probes(self.kept))
+            idle_s = IDLE_TICK_S if self.groups.tombstones.names else float("inf")
+            with trio.move_on_after(TICK_S if self.groups.by_model else idle_s):
                 await self._wakeup.wait()
 
     def _group_of(self, controller: ModelController) -> ControllerGroup:
@@ -109,11 +116,12 @@ class ModelControllers:
 
         A term is stored before it is sent. If that fails, the peers do not hear from this node.
         """
+        self._conflicts.resolve_own()
         outgoing = replies + self.groups.advance()
         self._follow_terms()
         try:
-            self._save([group.deployment for group in self.groups.own()])
             self.groups.save()
+            self._save([group.deployment for group in self.groups.own()])
         except MeshError as error:
             if error.message != self._save_error:
                 self._context.driver.report(Note(error.code, {"message": error.message}))
@@ -128,13 +136,30 @@ class ModelControllers:
         for name, controller in before.items():
             if not (group := self._group_of(controller)).is_controller:
                 del self.kept[name]
-                self._send(controller.stop() if group.term.is_stopped else [])
+                self._announce_end(controller, group)
         for group in self.groups.by_model.values():
             is_new = group.is_controller and group.deployment.spec.name not in self.kept
             if is_new and len(self.kept) < MODELS_MAX:
                 self._start_controller(group)
         if self.kept != before:
             self._publish()
+
+    def _announce_end(self, controller: ModelController, group: ControllerGroup) -> None:
+        """Tell the replicas and clients of a former controller if its model has ended."""
+        if (tombstone := self.groups.tombstones.get(group.term.model)) is None:
+            return
+        hosts = dict.fromkeys(node for node, _ in controller.replicas)
+        group.inform(filter(self.groups.can_take_tombstones, hosts))
+        for node in dict.fromkeys((*hosts, *controller.clients)):
+            self.has_ended(group.term.model, node)
+        self._send(controller.stop(explanation_of(tombstone.reason)))
+
+    def has_ended(self, model: int, node: NodeId) -> bool:
+        """Return whether a model has ended, and if so send its tombstone to a node that uses it."""
+        tombstone = self.groups.tombstones.get(model)
+        if tombstone and node != self._context.me and self.groups.can_take_tombstones(node):
+            self._messenger.send(node, tombstone.message)
+        return tombstone is not None
 
     def start(self, request: ServeRequest) -> None:
         """Start serving a model whose blobs are in this daemon's store.
@@ -163,10 +188,13 @@ class ModelControllers:
         Raises:
             InputError: "bad-service" if the name or the placement is invalid.
             MeshError: "service-exists" if the name is taken, "services-full" if this daemon already
-                serves `MODELS_MAX` models, or "node-too-old" if a named node lacks streams.
+                serves `MODELS_MAX` models, "node-too-old" if a named node lacks streams, or
+                "revoked" if this node's certificate is.
         """
         name = request.name
         context = self._context
+        if context.node.trust.is_revoked(context.me):
+            raise MeshError(REVOKED, "this node's certificate was revoked; get a new one")
         if not _NAME.fullmatch(name):
             message = f"{name!r} is not a valid name; give --name 1 to 64 letters, digits or . _ -"
             raise InputError("bad-service", message)
@@ -204,7 +232,8 @@ class ModelControllers:
         if group is None:
             return False
         self._save([each.deployment for each in own if each is not group])
-        group.stop()
+        self.groups.stop(group)
+        group.inform(filter(self.groups.can_take_tombstones, (n for n, _ in group.placement.ready)))
         self._advance_groups([])
         self.groups.save()  # Repeated, so that the caller learns of a failure.
         return True
@@ -220,6 +249,11 @@ class ModelControllers:
                 controller.inherit(state.placement, self._context.clock.now())
         self._advance_groups(replies)
         self._wakeup.set()
+
+    def on_directory(self, node: NodeId, directory: Directory) -> None:
+        """Resolve the conflict if another node's model has the name of one of this node's."""
+        if directory.spec is not None and self._conflicts.on_rival(node, directory.spec):
+            self._advance_groups([])
 
     def on_state(self, node: NodeId, state: ReplicaState) -> None:
         """Pass a replica's state report to the controller of its model."""
@@ -238,10 +272,15 @@ class ModelControllers:
         """
         groups = (group for group in self.groups.by_model.values() if not group.term.is_stopped)
         controller = self.kept.get(locate.name)
-        if controller is not None and self._group_of(controller).is_current:
+        if controller is not None and locate.is_probe:
+            self._send([(node, controller.directory_for(node))])
+        elif controller is not None and self._group_of(controller).is_current:
             self._send(controller.on_locate(node, locate.usage, self._context.clock.now()))
-        elif all(group.deployment.spec.name != locate.name for group in groups):
-            self._send([(node, Directory(locate.name, None, message="it was stopped"))])
+        elif not locate.is_probe and all(g.deployment.spec.name != locate.name for g in groups):
+            if (tombstone := self.groups.tombstones.latest_named(locate.name)) is not None:
+                self.has_ended(tombstone.term.model, node)
+            message = explanation_of(tombstone.reason if tombstone else "")
+            self._send([(node, Directory(locate.name, None, message=message))])
 
     def _send(self, outgoing: Outgoing) -> None:
         for node, message in outgoing:
@@ -278,8 +317,9 @@ class ModelControllers:
         kind = "chat" if request.kind == "chat" else "onnx"
         fields = [request.name, kind, request.parts, request.memory_mb << 20]
         fields += [request.quota_hz, request.vocabulary, request.context]
+        model = new_model_id(self._context.clock.now(), self._context.laboratory.random_id())
         try:
-            spec = msgspec.convert([self._context.laboratory.random_id(), *fields], ModelSpec)
+            spec = msgspec.convert([model, *fields], ModelSpec)
         except msgspec.ValidationError as error:
             raise InputError("bad-service", f"the model cannot be served: {error}") from None
         is_whole = len(spec.parts) == 1 and spec.public_kind == request.kind

@@ -18,6 +18,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.model_names import PublishedModel, find_model
 from meshd.forwarding.liveness import Liveness
 from meshd.serving.choice import HEARTBEAT_NS, UNANSWERED_MAX, count_heartbeats
+from meshd.serving.tombstones import Tombstone, Tombstones, explanation_of
 from protocols.errors import MeshError, NotFound
 from protocols.serve import (
     CacheMiss,
@@ -181,6 +182,8 @@ class ModelClient:
     def on_directory(self, directory: Directory) -> None:
         """Accept the controller's directory, unless a new controller serves a different model."""
         before = self.directory.spec if self.directory else None
+        if self.directory is not None and before is None:
+            return  # Sessions that have not noticed the end yet must not go on with another model.
         is_other = before and directory.spec and directory.spec.id != before.id
         if is_other and self._informed_by != self.controller:
             directory = Directory(self.name, None, message="another model has taken its name")
@@ -191,6 +194,10 @@ class ModelClient:
             if assignment.successor is not None:
                 self.messenger.prepare(assignment.successor)
         self.on_change()
+
+    def end(self, why: str) -> None:
+        """Fail all sessions, because the model is not served any more."""
+        self.on_directory(Directory(self.name, None, message=why))
 
     def on_refused(self, node: NodeId) -> None:
         """Avoid a node for `REFUSED_S`, and have all sessions resend what they had sent to it."""
@@ -211,6 +218,8 @@ class ModelClient:
         Return when the client has no users and the model was stopped or unused for `LINGER_S`.
         """
         for tick in count():
+            if self.context.node.trust.is_revoked(self._informed_by):
+                self.end("the certificate of its controller was revoked")
             is_stopped = self.directory is not None and self.directory.spec is None
             if not self.users and (is_stopped or trio.current_time() > self.used_at + LINGER_S):
                 return
@@ -263,8 +272,13 @@ class Gateway:
     """Holds this daemon's `ModelClient` for each model in use, and dispatches messages to them."""
 
     def __init__(
-        self, context: DaemonContext, messenger: ModelMessenger, nursery: trio.Nursery
+        self,
+        context: DaemonContext,
+        messenger: ModelMessenger,
+        nursery: trio.Nursery,
+        tombstones: Tombstones,
     ) -> None:
+        self._tombstones = tombstones
         self.nursery = nursery
         self._context = context
         self._messenger = messenger
@@ -313,7 +327,10 @@ class Gateway:
         Raises:
             MeshError: "unknown-model" or "wrong-kind".
         """
-        model = find_model(self._context, name, orphaned=True)
+        try:
+            model = find_model(self._context, name, orphaned=True)
+        except NotFound as error:
+            raise self._tombstones.explain(name, error) from None
         if model.kind != kind:
             takes = _INPUTS.get(model.kind, "arrays")
             raise MeshError(
@@ -327,9 +344,19 @@ class Gateway:
         self._clients = {key: each for key, each in self._clients.items() if each is not client}
 
     def on_directory(self, node: NodeId, directory: Directory) -> None:
+        """Pass a controller's directory to its client, unless the model is known to have ended."""
+        if directory.spec and (tombstone := self._tombstones.get(directory.spec.id)):
+            directory = Directory(directory.name, None, message=explanation_of(tombstone.reason))
         for client in self._clients.values():
             if (client.name, client.controller) == (directory.name, node):
                 client.on_directory(directory)
+
+    def on_ended(self, tombstone: Tombstone) -> None:
+        """Fail the sessions of a model that has ended."""
+        for client in self._clients.values():
+            spec = client.directory.spec if client.directory else None
+            if spec is not None and spec.id == tombstone.term.model:
+                client.end(explanation_of(tombstone.reason))
 
     def on_reply(self, node: NodeId, reply: SessionReply) -> None:
         """Pass a replica's reply to its session. A "not-loaded" rejection causes a failover

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from meshd.daemon.context import DaemonContext
-from meshd.daemon.model_names import MODELS_FILE, TERMS_FILE
+from meshd.daemon.model_names import MODELS_FILE, TERMS_FILE, TOMBSTONES_FILE
 
 if TYPE_CHECKING:
     from trio_typing import TaskStatus
@@ -49,7 +49,8 @@ class Applications:
         self._started_s = trio.current_time()
         async with trio.open_nursery() as self.nursery:
             self._context.driver.on_stream = lambda payload: self.streams.on_payload(payload)
-            if any((self._context.home / name).exists() for name in (MODELS_FILE, TERMS_FILE)):
+            model_files = MODELS_FILE, TERMS_FILE, TOMBSTONES_FILE
+            if any((self._context.home / name).exists() for name in model_files):
                 _ = self.serving  # Restart the controllers of the saved models.
             if (self._context.home / FORWARDS_FILE).exists():
                 _ = self.saved_forwards  # Listen on their ports again.

@@ -361,6 +361,8 @@ class ReplicaHost:
         """
         part = self._parts.get((load.spec.id, load.stage))
         config = self._context.config
+        if self._context.node.trust.is_revoked(controller):
+            return
         if part is not None:
             if part.controller == controller or (load.term, controller) > (
                 part.term,
@@ -398,6 +400,19 @@ class ReplicaHost:
         if part is not None and part.controller == controller:
             part.lease.cancel()
 
+    def unload_model(self, model: int) -> None:
+        """Stop the replicas of a model that has ended."""
+        for (each, _), part in self._parts.items():
+            if each == model:
+                part.state = "failed"
+                part.lease.cancel()
+
+    def _unload_revoked(self) -> None:
+        """Stop the replicas whose controller is revoked. A rightful one may load them again."""
+        for part in self._parts.values():
+            if self._context.node.trust.is_revoked(part.controller):
+                part.lease.cancel()
+
     def on_work(self, node: NodeId, work: Work) -> None:
         """Pass a request to the replica that it addresses, or reject it as "not-loaded"."""
         if isinstance(work, DropCache):
@@ -408,7 +423,7 @@ class ReplicaHost:
         if isinstance(work, Step):
             self._messenger.streams.route_around(work.silent)
         part = self._parts.get((work.model, 0 if isinstance(work, Infer) else work.stage))
-        if part is None:
+        if part is None or self._context.node.trust.is_revoked(part.controller):
             return reject(self._messenger, node, work, "not-loaded", "the model is not loaded here")
         part.take(node, work)
 
@@ -426,12 +441,14 @@ class ReplicaHost:
         """Tell the node how many slots its replicas keep busy, until the last one is unloaded.
 
         The figure is rounded down to a hundredth, and the rest is carried over to the next one.
+        Each round also unloads the replicas of revoked controllers.
         """
         counted_ns = self._unloaded_ns
         slots = 0.0
         while self._parts or slots:
             began = real_now()
             await trio.sleep(METER_S)
+            self._unload_revoked()
             elapsed_ns = real_now() - began
             total_ns = self._unloaded_ns + sum(part.computed_ns for part in self._parts.values())
             percent = 100 * (total_ns - counted_ns) // elapsed_ns

@@ -14,6 +14,7 @@ from meshd.daemon.applications.model_workers import FOLDER
 from meshd.daemon.applications.replicas import ReplicaHost
 from meshd.daemon.applications.streams import MeshStreams
 from meshd.daemon.context import DaemonContext
+from meshd.serving.tombstones import Tombstone
 from protocols import serve
 from protocols.types import NodeId
 
@@ -31,8 +32,9 @@ class Serving:
         self.messenger = messenger = ModelMessenger(context, streams, nursery)
         self.controllers = ModelControllers(context, messenger)
         self.host = ReplicaHost(context, messenger, nursery)
-        self.gateway = Gateway(context, messenger, nursery)
+        self.gateway = Gateway(context, messenger, nursery, self.controllers.groups.tombstones)
         self.chats = Chats(self.gateway)
+        self.controllers.groups.on_ended = self._on_ended
         messenger.on_message = self._on_message
         messenger.on_heard = self.gateway.on_heard
         messenger.on_broken = self.gateway.on_broken
@@ -46,13 +48,24 @@ class Serving:
         self._nursery.start_soon(self.controllers.run)
         self._nursery.start_soon(self.controllers.groups.watch_fetches)
 
+    def _on_ended(self, tombstone: Tombstone) -> None:
+        """Stop this node's replicas and clients of a model, whoever controls them."""
+        self.host.unload_model(tombstone.term.model)
+        self.gateway.on_ended(tombstone)
+
+    def _on_directory(self, node: NodeId, directory: serve.Directory) -> None:
+        self.controllers.on_directory(node, directory)
+        if directory.spec is not None:
+            self.controllers.has_ended(directory.spec.id, node)
+        self.gateway.on_directory(node, directory)
+
     def _on_message(self, node: NodeId, message: serve.ServeMessage) -> None:
         match message:
             case serve.Infer() | serve.Step() | serve.CacheRows() | serve.DropCache():
                 self.host.on_work(node, message)
             case serve.Inferred() | serve.SampledToken() | serve.CacheMiss() | serve.Rejected():
                 self.gateway.on_reply(node, message)
-            case serve.Load():
+            case serve.Load() if not self.controllers.has_ended(message.spec.id, node):
                 self.host.on_load(node, message)
             case serve.Unload():
                 self.host.on_unload(node, message)
@@ -63,4 +76,4 @@ class Serving:
             case serve.ControlState():
                 self.controllers.on_control_state(node, message)
             case serve.Directory():
-                self.gateway.on_directory(node, message)
+                self._on_directory(node, message)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncIterator
 from functools import partial
+from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 from starlette.responses import Response
@@ -14,8 +15,11 @@ from meshd.api.serving_schema import FramesRequest, ServedModel, ServeRequest
 from meshd.daemon.applications.loader import Applications
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.model_names import PublishedModel, find_model, published_models
-from protocols.errors import MeshError
+from protocols.errors import MeshError, NotFound
 from protocols.types import SECOND
+
+if TYPE_CHECKING:
+    from meshd.daemon.applications.controller_groups import ControllerGroups
 
 
 class ModelsApi:
@@ -39,7 +43,11 @@ class ModelsApi:
         Raises:
             NotFound: "unknown-model" if no model has this name.
         """
-        return self._describe(find_model(self._context, model))
+        try:
+            return self._describe(find_model(self._context, model))
+        except NotFound as error:
+            groups = self._groups()
+            raise (groups.tombstones.explain(model, error) if groups else error) from None
 
     def check_serving(self, request: ServeRequest) -> JsonObject:
         """Validate a request to serve a model, so that a client can fail before uploading blobs.
@@ -96,7 +104,21 @@ class ModelsApi:
         me = self._context.me
         return any((m.name, m.controller) == (name, me) for m in published_models(self._context))
 
+    def _groups(self) -> ControllerGroups | None:
+        """Return the controller groups, unless this daemon has neither a group nor a tombstone."""
+        applications = self._applications
+        return applications.serving.controllers.groups if applications.is_serving else None
+
     def _describe(self, model: PublishedModel) -> ServedModel:
+        """Describe a model, and say so if it has replaced one that was served from this daemon."""
+        status = self._status(model)
+        groups = self._groups()
+        if status.code or groups is None or not groups.has_lost(model.name):
+            return status
+        message = "it has replaced the model that was served from this node under the same name"
+        return replace(status, code="name-conflict", message=status.message or message)
+
+    def _status(self, model: PublishedModel) -> ServedModel:
         if model.controller == self._context.me and self._applications.is_serving:
             from meshd.daemon.applications.controllers import describe_controller
 
