@@ -243,7 +243,7 @@ class Node:
         self.scheduler: Scheduler = Scheduler(
             self.router, config.work, self.trust, receipts, rng, revision, zones, config.placement
         )
-        self.services = Services(me, self.router, self.scheduler, revision)
+        self.services = Services(me, self.router, self.scheduler, self.trust, revision)
         self._machines = self._all_machines()
         self._subscribers = self._table(Echo())
         self._deadlines: dict[Machine, Instant | None] = dict.fromkeys(self._machines)

@@ -314,6 +314,8 @@ def ls(home: Home = None, json: Json = False) -> None:
 
 
 def _status(row: dict[str, Any]) -> str:
+    if row["code"] == "revoked" and row["status"] == "stopped":
+        return "stopped (revoked)"
     return f"{row['status']} (last turn: {row['code']})" if row["code"] else str(row["status"])
 
 

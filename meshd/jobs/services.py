@@ -42,6 +42,8 @@ from meshd.jobs.states import JobStatus, job_specs
 from meshd.placement.constraints import PlacementConstraints
 from meshd.placement.succession import AHEAD_NS, longest_stay, satellite_site
 from meshd.routing.router import Router
+from meshd.trust.trust import Trust
+from protocols.appended import LastFieldOptional, shortened
 from protocols.features import DRAINED
 from protocols.jobspec import JobSpec, PlacementSpec, RegionSpec
 from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, JobId, NodeId
@@ -80,7 +82,7 @@ TURN_MARGIN_NS = SECOND
 """Time that a satellite must stay over the region beyond a turn's estimate to keep serving."""
 
 
-class ServiceRow(msgspec.Struct, frozen=True, array_like=True):
+class ServiceRow(LastFieldOptional, frozen=True, array_like=True):
     """The persistent record of a service, which survives a restart of the node that manages it."""
 
     spec: JobSpec
@@ -103,6 +105,8 @@ class ServiceRow(msgspec.Struct, frozen=True, array_like=True):
     """The job of the turn in progress, or None between turns."""
     node: NodeId | None = None
     """The node that currently runs the service's turns; None at first and after a failure."""
+    reason: str | None = None
+    """The error code with which the service was cancelled, or None if it was not."""
 
 
 service_rows: msgspec.msgpack.Decoder[ServiceRow] = msgspec.msgpack.Decoder(ServiceRow)
@@ -199,12 +203,18 @@ class Services:
     """Manages the services that were started on this node, by submitting their turns as jobs."""
 
     def __init__(
-        self, me: NodeId, router: Router, scheduler: Scheduler, revision: int = REVISION
+        self,
+        me: NodeId,
+        router: Router,
+        scheduler: Scheduler,
+        trust: Trust,
+        revision: int = REVISION,
     ) -> None:
         self._me = me
         self._revision = revision
         self._router = router
         self._scheduler = scheduler
+        self._trust = trust
         self._constraints = PlacementConstraints(router)
         self._services: dict[str, Service] = {}
         self._jobs: dict[JobId, Service] = {}
@@ -274,12 +284,15 @@ class Services:
         forgotten = [] if oldest.row.maker is None else [JobForgotten(oldest.row.maker)]
         return [*forgotten, Persist(SERVICE_ROW + oldest.name, None)]
 
-    def _stop(self, service: Service) -> list[Effect]:
+    def _stop(self, service: Service, reason: str | None = None) -> list[Effect]:
         """Stop a service and cancel its jobs, but keep its latest state."""
         effects = [*self._drop(service.row.job), *self._drop_standby(service)]
         effects += [BlobUnwanted(cid) for cid in service.row.spec.cids]
-        service.row = replace(service.row, stopped=True, job=None)
-        return [_persist(service), *effects, Note("service-stopped", {"service": service.name})]
+        service.row = replace(service.row, stopped=True, job=None, reason=reason)
+        note = Note("service-stopped", {"service": service.name})
+        if reason is not None:
+            note = Note(note.code, {**note.fields, "reason": reason})
+        return [_persist(service), *effects, note]
 
     def _on_request(self, request: ServiceRequested, now: Instant) -> list[Effect]:
         """Queue a request, and start the next turn early unless the last turn failed."""
@@ -329,6 +342,8 @@ class Services:
 
     def _advance(self, service: Service, now: Instant) -> list[Effect]:
         """Process a turn that has ended, then start the next turn or a warm standby if due."""
+        if self._trust.is_revoked(self._me):
+            return self._stop(service, "revoked")
         effects = self._settle(service, now)
         if 0 < service.row.turns <= service.row.turn:
             return [*effects, *self._stop(service)]
@@ -541,7 +556,7 @@ class Services:
 
 
 def _persist(service: Service) -> Persist:
-    return Persist(SERVICE_ROW + service.name, msgpack.encode(service.row))
+    return Persist(SERVICE_ROW + service.name, msgpack.encode(shortened(service.row)))
 
 
 def _turn_end(service: Service, now: Instant) -> Instant:

@@ -190,7 +190,7 @@ class ServicesApi:
             next_name=None if standby is None else name_of(standby.node),
             hand_overs=len(service.gaps_ns),
             gap_ms_max=max(service.gaps_ns, default=0) / MILLISECOND,
-            code=service.code,
+            code=row.reason or service.code,
             message=self._diagnosis(service),
         )
 
@@ -217,11 +217,11 @@ class ServicesApi:
             return None
 
     def _diagnosis(self, service: Service) -> str:
-        """Explain why a service is failing or stalled, or return "" if it is healthy or stopped."""
+        """Explain why a service is failing, stalled or cancelled, or else return ""."""
         row = service.row
         now = self._context.clock.now()
         if row.stopped:
-            return ""
+            return "it was cancelled, because this node was revoked" if row.reason else ""
         if service.code:
             return f"its last turn failed ({service.code})"
         if row.job is not None or service.due_at > now:

@@ -1,0 +1,28 @@
+"""A node that learns of its own revocation cancels its services."""
+
+from __future__ import annotations
+
+from meshd.core import RecordsLoaded
+from protocols.certificate import Revocations
+from protocols.types import SECOND
+from sim.scenario.actions import Serve
+from sim.scenario.workload import modelled_service_turn
+from tests.sim.sample_worlds import cabled
+from tests.sim.test_operators_in_world import ONE, operator_says, serial_of
+
+
+def test_the_service_of_a_revoked_node_stays_cancelled_with_that_reason() -> None:
+    world = cabled("ab", physics=ONE)
+    world.run_for(2 * SECOND)
+    world.serve("a", "count", *modelled_service_turn(1, Serve(source="a")), SECOND)
+    world.run_for(5 * SECOND)
+    origin = world.host("a")
+    world.inject(origin, RecordsLoaded((operator_says(world, Revocations((serial_of(origin),))),)))
+    world.run_for(2 * SECOND)
+    (before,) = world.node("a").services.view()
+    assert (before.row.stopped, before.row.reason) == (True, "revoked")
+    assert before.row.turn > 0
+    world.kill("a")
+    world.restart("a")
+    world.run_for(5 * SECOND)
+    assert [service.row for service in world.node("a").services.view()] == [before.row]
