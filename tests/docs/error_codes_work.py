@@ -276,6 +276,10 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "A service or model of this name is already running.",
             "Stop it with `meshd region stop` or `meshd model stop`.",
         ),
+        "name-conflict": (
+            "A model was cancelled, because another was served later under the same name.",
+            "Serve it again with another `--name`.",
+        ),
         "services-full": (
             "The daemon has its maximum number of services or models.",
             "Stop one of them.",

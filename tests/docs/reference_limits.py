@@ -387,6 +387,7 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit("models that one daemon controls", "meshd.daemon:MODELS_MAX", "", "services-full"),
         Limit("standby controllers of one model", "protocols:STANDBYS_MAX"),
         Limit("models for which one daemon is a standby controller", "meshd.daemon:GROUPS_MAX"),
+        Limit("ended models that one daemon remembers", "meshd.serving:TOMBSTONES_MAX"),
         Limit("places over which one model is served", "meshd.api:PLACES_MAX", "", "bad-request"),
         Limit("daemons that use one model", "meshd.serving:CLIENTS_MAX", "", "not-running"),
         Limit("pipeline stages of a language model", "protocols:MODEL_STAGES_MAX", "", "bad-model"),
