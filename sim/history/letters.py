@@ -88,6 +88,10 @@ def _lost(
         needs_sender = not is_delivered or bool(letter.stream)
         if letter.destination in lost or (needs_sender and send.node in lost):
             continue
+        # A sender numbers a stream by its clock after it has lost its disk.
+        renumbered = operations.lost_disks(before=send.end) & operations.struck(["skew"])
+        if letter.stream and send.node in renumbered:
+            continue
         if is_delivered or not has_expired:
             told = "delivered" if is_delivered else "accepted"
             what = f"letter {letter.letter} was {told}, but {letter.destination} never read it"

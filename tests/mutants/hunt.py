@@ -58,7 +58,7 @@ def hunt_stored(name: str) -> Catch:
     """Run the scenario that is stored for the named mutant, with that mutant planted."""
     runs = (
         replace(stored, seed=stored.seed + more)
-        for _, stored in _stored_for(name)
+        for _, stored in stored_for(name)
         for more in range(OTHER_SEEDS + 1)
     )
     return _first_catch(name, runs)
@@ -84,7 +84,7 @@ def store(catch: Catch, folder: Path = SCENARIOS) -> str:
     assert catch.by is not None
     if violation := catch.by.run().details:
         return violation
-    for path, stored in list(_stored_for(name, folder)):
+    for path, stored in list(stored_for(name, folder)):
         if others := tuple(each for each in stored.catches if each != name):
             replace(stored, catches=others).write(path)
         else:
@@ -94,7 +94,8 @@ def store(catch: Catch, folder: Path = SCENARIOS) -> str:
     return ""
 
 
-def _stored_for(name: str, folder: Path = SCENARIOS) -> Iterator[tuple[Path, StoredScenario]]:
+def stored_for(name: str, folder: Path = SCENARIOS) -> Iterator[tuple[Path, StoredScenario]]:
+    """Yield the scenario that is stored for the named mutant, with its path."""
     for path in sorted(folder.glob("*.toml")):
         if f"# Catches: {name}\n" in path.read_text():
             yield path, StoredScenario.from_file(path)
