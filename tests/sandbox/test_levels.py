@@ -9,6 +9,7 @@ from __future__ import annotations
 import itertools
 import os
 import socket
+import struct
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
@@ -279,3 +280,29 @@ def test_status_and_doctor_name_the_level(node: Node) -> None:
 
 def _about(process: psutil.Process, name: str) -> str:
     return Path(f"/proc/{process.pid}/{name}").read_text()
+
+
+def _program_of_32_bits() -> bytes:
+    """Return a minimal ELF program for i386, which calls `exit(0)`."""
+    code = bytes.fromhex("b801000000 31db cd80 f4")  # mov $1,%eax; xor %ebx,%ebx; int $0x80; hlt
+    base = 0x08048000
+    size = 84 + len(code)
+    header = struct.pack("<HHIIIIIHHHHHH", 2, 3, 1, base + 84, 52, 0, 0, 52, 32, 1, 0, 0, 0)
+    segment = struct.pack("<8I", 1, 0, base, base, size, size, 5, 0x1000)
+    return b"\x7fELF\x01\x01\x01".ljust(16, b"\0") + header + segment + code
+
+
+@pytest.mark.parametrize("start", ["exec ./old", "./old; exit $?"])
+def test_strict_says_why_it_stops_a_32_bit_program(node: Node, tmp_path: Path, start: str) -> None:
+    program = tmp_path / "old"
+    program.write_bytes(_program_of_32_bits())
+    program.chmod(0o700)
+    try:
+        subprocess.run([program], check=True)
+    except (OSError, subprocess.CalledProcessError):
+        pytest.skip("this machine runs no programs for i386")
+    octal = "".join(f"\\{byte:03o}" for byte in program.read_bytes())
+    script = f"printf '{octal}' > old; chmod +x old; {start}"
+    ended = meshd("job", "run", "--retries", "0", "--", "sh", "-c", script, home=node.home)
+    assert (ended.code != 0) == (node.level == "strict")
+    assert ("strict stops a 32-bit program" in ended.err) == (node.level == "strict")

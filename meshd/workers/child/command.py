@@ -45,6 +45,15 @@ _SWEEP_S = 0.002
 _DENIALS = ("Permission denied", "Read-only file system", "Operation not permitted")
 """The errors with which the sandbox stops a command, as programs print them."""
 
+_FOREIGN_CALL = (-signal.SIGSYS, 128 + signal.SIGSYS)
+"""The exit status of a program that the seccomp filter has killed, and of a shell that ran it."""
+
+_FOREIGN_CALL_ADVICE = (
+    "; --sandbox strict stops a 32-bit program with SIGSYS at its first system call, because it "
+    "can filter only 64-bit calls: send a 64-bit build, or use a node with --sandbox basic"
+)
+"""The explanation that follows such an exit status under `strict`."""
+
 
 def run(
     shard: RunShard,
@@ -74,7 +83,10 @@ def run(
             kill_descendants()
             capture.drain()
         if status:
-            raise _failure(_reason(status) + folder.stderr_tail(), confinement)
+            reason = _reason(status)
+            if status in _FOREIGN_CALL and confinement is not None and confinement.strict:
+                reason += _FOREIGN_CALL_ADVICE
+            raise _failure(reason + folder.stderr_tail(), confinement)
         capture.check()
 
 

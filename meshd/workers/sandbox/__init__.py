@@ -10,7 +10,7 @@ Read `policy.py` first, then `confinement.py`.
 | `mounts.py`          | hides folders and makes others read-only, in a private mount namespace  |
 | `namespace_cache.py` | keeps a worker's mount namespace from one command to the next           |
 | `landlock.py`        | denies access to all files that are not granted                         |
-| `seccomp.py`         | denies the system calls that reach the network                          |
+| `seccomp.py`         | denies the system calls that reach the network or watch files           |
 | `syscalls.py`        | calls the Linux functions that Python does not wrap                     |
 | `launcher.py`        | confines a new worker process before it loads its libraries             |
 | `broker.py`          | opens files in the daemon on behalf of a confined worker                |

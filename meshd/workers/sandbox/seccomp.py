@@ -1,7 +1,11 @@
-"""Denies a process the network, with a seccomp filter (seccomp(2)).
+"""Denies a process the network and file watches, with a seccomp filter (seccomp(2)).
 
 Landlock alone leaves UDP and Unix sockets open on most kernels. The filter therefore refuses to
 create or connect sockets. It allows connected pairs, which event loops use in place of pipes.
+
+Landlock does not check file system notifications either, whose events carry the names of files.
+A filter cannot read a path, so inotify and fanotify are absent for all folders. dnotify needs no
+rule, because it takes an open folder, which Landlock does check.
 """
 
 from __future__ import annotations
@@ -25,14 +29,26 @@ class _Architecture(NamedTuple):
     connect: int
     shared: tuple[int, ...]
     """The calls that reach the user's kernel keyrings, System V IPC objects and message queues."""
+    watches: tuple[int, ...]
+    """The calls that create instances and watches of inotify and fanotify."""
 
 
 _ARCHITECTURES = {
     "x86_64": _Architecture(
-        0xC000003E, 41, 53, 42, (248, 249, 250, 29, 30, 31, *range(64, 72), 220, 240, 241)
+        audit=0xC000003E,
+        socket=41,
+        socketpair=53,
+        connect=42,
+        shared=(248, 249, 250, 29, 30, 31, *range(64, 72), 220, 240, 241),
+        watches=(253, 254, 294, 300, 301),
     ),
     "aarch64": _Architecture(
-        0xC00000B7, 198, 199, 203, (217, 218, 219, 180, 181, *range(186, 198))
+        audit=0xC00000B7,
+        socket=198,
+        socketpair=199,
+        connect=203,
+        shared=(217, 218, 219, 180, 181, *range(186, 198)),
+        watches=(26, 27, 262, 263),
     ),
 }
 """The supported architectures, keyed by the machine name that `uname` reports."""
@@ -63,6 +79,13 @@ _ALLOW = 0x7FFF0000
 
 _FAIL = 0x00050000
 """The verdict that fails a system call with the error number in its low bits."""
+
+_KILL = 0x80000000
+"""The verdict that ends the process with SIGSYS, for a call of another architecture.
+
+A 32-bit program numbers its calls differently, so none can be allowed. If they only failed, even
+`exit` would return, and the program would crash with a misleading SIGSEGV.
+"""
 
 _PR_SET_SECCOMP = 22
 """The `prctl` option that installs a seccomp filter (linux/prctl.h)."""
@@ -98,9 +121,10 @@ def network_filter(*, for_drivers: bool) -> NetworkFilter:
     refuse = _step(_RETURN, _FAIL | errno.EACCES)
     absent = _step(_RETURN, _FAIL | errno.ENOSYS)
     allow = _step(_RETURN, _ALLOW)
-    steps = [_step(_LOAD, 4), _step(_IF_EQUAL, calls.audit, 1, 0), absent]
+    steps = [_step(_LOAD, 4), _step(_IF_EQUAL, calls.audit, 1, 0), _step(_RETURN, _KILL)]
     steps += [_step(_LOAD, 0), _step(_IF_AT_LEAST, _X32_CALLS, 0, 1), absent]
-    steps += [_step(_IF_EQUAL, _IO_URING_SETUP, 0, 1), absent]
+    for number in (_IO_URING_SETUP, *calls.watches):  # ENOSYS makes programs use their fallback.
+        steps += [_step(_IF_EQUAL, number, 0, 1), absent]
     for number in denied:
         steps += [_step(_IF_EQUAL, number, 0, 1), refuse]
     steps += [_step(_IF_EQUAL, calls.socket, 2, 0), _step(_IF_EQUAL, calls.socketpair, 1, 0), allow]
