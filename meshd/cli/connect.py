@@ -178,6 +178,7 @@ def add(
 
     The address is kept across restarts. One bootstrap node is enough: the daemon learns the
     addresses of all other nodes by gossip, and planned links then replace the bootstrap link.
+    A node may have several addresses, which are all tried.
 
     Example: meshd bootstrap add /ip4/192.0.2.7/tcp/4001/p2p/12D3KooW...
     """
@@ -201,6 +202,8 @@ def rm(
     json: Json = False,
 ) -> None:
     """Remove a bootstrap node.
+
+    If the node has several addresses, giving one of them removes only that address.
 
     Example: meshd bootstrap rm alice
     """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 
 from meshd.adapters.address import in_base58
@@ -51,6 +51,9 @@ class NodeNames:
     def find(self, text: str, more: Iterable[NodeId] = ()) -> NodeId:
         """Return the id of the node that a user's text refers to.
 
+        A name or site means the living node if all its namesakes are gone or have left. A namesake
+        that is only suspected still counts, because it may be alive.
+
         Args:
             text: A node's id, id suffix, name or site.
             more: Additional nodes that are not members yet and can be matched only by id.
@@ -60,14 +63,29 @@ class NodeNames:
                 error is a `FarSite` if a lookup might find the node.
             InputError: "ambiguous-node" if several match.
         """
+        return self._choose(text, self._matches(text, more))
+
+    def find_listed(self, text: str, listed: Collection[NodeId]) -> NodeId:
+        """Find a node like `find`, but prefer the nodes of a list from which one is to be removed.
+
+        An entry for a node that is gone can then be removed by name, although it has a namesake.
+        """
+        matches = self._matches(text, listed)
+        return self._choose(text, [node for node in matches if node in listed] or matches)
+
+    def _matches(self, text: str, more: Iterable[NodeId]) -> list[NodeId]:
         members = self._router.members
         known = sorted({*members, *more, self._me})
         if in_base58(text) in known:
-            return in_base58(text)
+            return [in_base58(text)]
         wanted = fold(text)
         matches = [node for node in known if node in members and wanted in self._folded(node)]
         if not matches and len(text) >= ID_TAIL_MIN:
             matches = [node for node in known if node.endswith(text)]
+        return matches
+
+    def _choose(self, text: str, matches: list[NodeId]) -> NodeId:
+        matches = [node for node in matches if not self._router.is_gone(node)] or matches
         if len(matches) > 1:
             message = f"{text!r} matches {len(matches)} nodes; give an id: {' '.join(matches)}"
             raise InputError("ambiguous-node", message)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import stat
 from collections.abc import AsyncIterator
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import msgspec
@@ -282,6 +283,19 @@ async def test_one_bootstrap_address_is_enough_and_is_stored(group: DaemonGroup)
     await until(lambda: linked(d, b))
     await d.api.records.set_bootstrap(BootstrapRequest(b.identity.node_id, wanted=False))
     assert d.api.records.bootstrap() == []
+
+
+@pytest.mark.long
+async def test_a_seed_is_reached_at_any_of_its_addresses(group: DaemonGroup) -> None:
+    seed = await group.up("seed")
+    other = await group.up("other")
+    wrong = f"{other.addresses[0].partition('/p2p/')[0]}/p2p/{seed.identity.node_id}"
+    for name, addresses in ("c", (seed.addresses[0], wrong)), ("d", (wrong, seed.addresses[0])):
+        new = await group.up(name, Config(name=name, bootstrap=addresses))
+        await until(partial(linked, new, seed))
+        assert tuple(row.address for row in new.api.records.bootstrap()) == addresses
+    await new.api.records.set_bootstrap(BootstrapRequest(wrong, wanted=False))
+    assert [row.address for row in new.api.records.bootstrap()] == [seed.addresses[0]]
 
 
 async def test_an_address_that_never_answered_can_be_removed_by_its_node_id(

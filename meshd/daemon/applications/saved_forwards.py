@@ -137,7 +137,10 @@ class SavedForwards:
     def _find(self, text: str) -> Forward:
         """Return the one saved forward that an argument of `--remove` names."""
         if (listener := parse_listener(text)) is None:
-            forward = self._resolve(text)
+            forward = parse_forward(text)
+            saved_nodes = [NodeId(each.node) for each in self._running]
+            node = self._context.names.find_listed(forward.node, saved_nodes)
+            forward = replace(forward, node=node)
             found = [forward] if forward in self._running else []
         else:
             bind, port, transport = listener

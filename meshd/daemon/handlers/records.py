@@ -77,7 +77,7 @@ class RecordsApi:
     # --- bootstrap ------------------------------------------------------------------------------
 
     def bootstrap(self) -> list[BootstrapNode]:
-        """List the bootstrap nodes, which this node dials while it has no link."""
+        """List the bootstrap addresses, which this node dials while it has no link."""
         return [
             BootstrapNode(
                 node=node,
@@ -89,7 +89,7 @@ class RecordsApi:
         ]
 
     async def set_bootstrap(self, request: BootstrapRequest) -> BootstrapAnswer:
-        """Add a bootstrap address, or remove one by its address, node id or node name.
+        """Add a bootstrap address, remove one, or remove all of a node by its id or name.
 
         Raises:
             InputError: If the address is invalid.
@@ -97,15 +97,15 @@ class RecordsApi:
         """
         address = request.address
         wanted = request.wanted
-        known = dict(self._node.bootstrap.view())
-        if wanted:
+        known = self._node.bootstrap.view()
+        if wanted or "/" in address:
             node, address = validate_address(address)
         else:
-            named = "/" not in address
-            find = self._context.names.find
-            node = find(address, known) if named else validate_address(address)[0]
-            address = known.get(node, "")
+            node = self._context.names.find_listed(address, [node for node, _ in known])
+            address = ""
         await self._driver.submit(BootstrapAddressChanged(node, address, wanted))
-        if (node in dict(self._node.bootstrap.view())) != wanted:
+        if wanted and (node, address) not in self._node.bootstrap.view():
             raise MeshError("bootstrap-full", "too many bootstrap addresses; remove one first")
+        if not wanted and (node, address) not in known:
+            address = next((at for seed, at in known if seed == node), "")
         return BootstrapAnswer(node=node, address=address, wanted=wanted)

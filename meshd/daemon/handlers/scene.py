@@ -98,15 +98,18 @@ class SceneApi:
         """Return the key that identifies each node on the dashboard: its site, or else its name.
 
         A name that is empty, shared by several nodes or equal to a site's name gets the last six
-        characters of the node's id appended.
+        characters of the node's id appended. A living node keeps a name whose other bearers are
+        gone.
         """
         router = self._router
         plan = self._router.plan
         keys = {node: member.presence.site for node, member in router.members.items()}
         placeless = {node: router.name_of(node) for node in keys if router.site(node) is None}
         counts = Counter(placeless.values())
+        living = Counter(name for node, name in placeless.items() if not router.is_gone(node))
         for node, name in placeless.items():
-            is_taken = counts[name] > 1 or (plan is not None and plan.site_of(name) is not None)
+            is_shared = (counts if router.is_gone(node) else living)[name] > 1
+            is_taken = is_shared or (plan is not None and plan.site_of(name) is not None)
             keys[node] = f"{name} {node[-6:]}" if is_taken or not name else name
         return keys
 

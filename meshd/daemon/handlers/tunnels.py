@@ -65,7 +65,9 @@ class TunnelsApi:
 
         tunnel_exit = self._applications.tunnel_exit
         listed = {node for rule in tunnel_exit.exposures for node in rule.nodes}
-        nodes = tuple(self._context.names.find(name, listed) for name in request.nodes)
+        names = self._context.names
+        find = names.find_listed if request.remove else names.find
+        nodes = tuple(find(name, listed) for name in request.nodes)
         given = [replace(parse_exposure(text), nodes=nodes) for text in request.targets]
         change = without_rules if request.remove else with_rules
         tunnel_exit.save(change(tunnel_exit.exposures, given))
