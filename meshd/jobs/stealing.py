@@ -154,13 +154,14 @@ class WorkStealing:
         self._backoffs[node] = _Backoff(start + delay_ns * self._pace, delay_ns)
 
     def _nearest_queues(self, now: Instant) -> list[tuple[NodeId, Duration, Duration]]:
-        """Return the (node, queue wait, one-way delay) of the nearest nodes that run our kinds."""
-        return [
+        """Return the (node, queue wait, one-way delay) of the nearest possible victims."""
+        workers = [
             (candidate.node, candidate.wait_ns, candidate.to_ns)
             for kind in self._runner.policy.kinds
             for candidate in self._loads.candidates(kind, self._me, now, VICTIMS_MAX)
             if candidate.node != self._me
         ]
+        return [*workers, *self._loads.private_queues(VICTIMS_MAX, now)]
 
     def _request(self, victim: NodeId, now: Instant) -> Effect:
         steal = Steal(self._runner.policy.kinds, self._runner.schedule.speed)

@@ -244,6 +244,25 @@ class LoadTable:
         }
         return {node: young.get(node) or idle[node] for node in sorted({**idle, **young})}
 
+    def private_queues(self, count: int, now: Instant) -> list[tuple[NodeId, Duration, Duration]]:
+        """Return the (node, queue wait, one-way delay) of queues at nodes that take no remote work.
+
+        Such a node is never a candidate, but the shards of its own jobs may be stolen from it. Only
+        the `count` nearest nodes are considered.
+        """
+        oldest = now - BEACON_AGE_MAX_NS
+        private = {
+            node: self._loads[node].beacon.wait_ns
+            for node, (_, issued_at) in self.queues.items()
+            if issued_at >= oldest and not self._loads[node].beacon.kinds
+            if node not in self._router.suspects
+        }
+        if not private:
+            return []
+        delays = self._router.delays_from(self._me, now)
+        nearest = (node for node in delays.nearest()[: count + 1] if node in private)
+        return [(node, private[node], delays.get(node)) for node in nearest]
+
     def idle_beacon(self, node: NodeId) -> Beacon | None:
         """Return the load assumed for a node while it sends no beacons, or None if unknown."""
         entry = self._idle.get(node)
