@@ -303,6 +303,6 @@ def test_strict_says_why_it_stops_a_32_bit_program(node: Node, tmp_path: Path, s
         pytest.skip("this machine runs no programs for i386")
     octal = "".join(f"\\{byte:03o}" for byte in program.read_bytes())
     script = f"printf '{octal}' > old; chmod +x old; {start}"
-    ended = meshd("job", "run", "--retries", "0", "--", "sh", "-c", script, home=node.home)
+    ended = meshd("job", "run", f"--home={node.home}", "--retries=0", "--", "sh", "-c", script)
     assert (ended.code != 0) == (node.level == "strict")
     assert ("strict stops a 32-bit program" in ended.err) == (node.level == "strict")
