@@ -56,6 +56,9 @@ ANSWER_NS = 20 * SECOND
 STABLE_NS = 10 * SECOND
 """Time for which planned links must stay up before the bootstrap links are closed."""
 
+PLAN_REVIEW_NS = SECOND
+"""Interval at which a node with a bootstrap link checks whether a predicted gap has begun."""
+
 RECORD_GAP_NS = MINUTE
 """Minimum interval at which a linked node updates its record of the sites that run a daemon."""
 
@@ -215,7 +218,7 @@ class Bootstrap:
 
     def _next_plan_review(self, now: Instant) -> Instant:
         """Return when the contacts next change, or sooner, as the plan or members may change."""
-        latest = now + ANSWER_NS
+        latest = now + (PLAN_REVIEW_NS if self._requested else ANSWER_NS)
         return min(latest, self._router.planned_peers(now).until or latest)
 
     # --- searching --------------------------------------------------------------------------------

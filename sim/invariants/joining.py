@@ -1,0 +1,227 @@
+"""The invariants of nodes that come and go: they take queued work, and dial seeds as promised."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+from meshd.core import BootstrapAddressChanged, Effect, Event, OpenLink, Started
+from meshd.forwarding import bootstrap
+from meshd.forwarding.standing_links import ADDRESSES_MAX
+from meshd.jobs.shard_runner import HeldShard, RunState, expected_run_ns
+from meshd.jobs.states import Phase
+from meshd.node import Node
+from protocols import LinkMessage
+from protocols.jobspec import PlacementSpec
+from protocols.record import Verifier
+from protocols.types import MILLISECOND, SECOND, Instant, NodeId
+from sim.engine.host import Host
+from sim.invariants.invariant import Invariant, require
+
+IDLE_MAX_NS = 25 * SECOND
+"""Longest time for which a node may idle beside a long queue. It exceeds the longest backoff."""
+
+LONG_QUEUE_NS = 15 * SECOND
+"""Expected wait from which a queue is certainly worth stealing from."""
+
+SHARD_MAX_NS = 10 * SECOND
+"""Longest shard that is certain to gain by leaving such a queue."""
+
+GAP_NOTICE_NS = 2 * SECOND
+"""Time that a node may take to notice that a gap has begun, for example by an announced outage."""
+
+DELAY_MAX_NS = 200 * MILLISECOND
+"""Longest delay of a link over which such a shard is certain to gain."""
+
+HOSTS_MAX = 32
+"""Number of hosts above which idle slots are not checked, as a node sees only its nearest peers."""
+
+
+class IdleSlots(Invariant):
+    """Checks that no node stays idle beside a neighbour whose queue it could shorten.
+
+    Once a second it looks at every pair of linked nodes. It demands a move only where nothing can
+    excuse its absence: no fault is acting, and the queue holds only plain shards whose coordinator
+    is near.
+    """
+
+    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
+        super().__init__(reached, verifier)
+        self._hosts: dict[NodeId, Host] = {}
+        self._since: dict[tuple[NodeId, NodeId], Instant] = {}
+        """Time since which each (idle node, busy node) pair has been in that state."""
+        self._check_at: Instant = 0
+
+    def after_event(
+        self,
+        host: Host,
+        event: Event,
+        message: LinkMessage | None,
+        effects: Sequence[Effect],
+        local_time: Instant,
+    ) -> None:
+        if type(event) is Started:
+            self._hosts[host.id] = host
+        if local_time < self._check_at or host.clock is not None or len(self._hosts) > HOSTS_MAX:
+            return
+        self._check_at = local_time + SECOND
+        pairs = self._idle_pairs(local_time)
+        self._since = {pair: self._since.get(pair, local_time) for pair in pairs}
+        self.reached["a node was idle beside a long queue"] += bool(pairs)
+        for pair, since in self._since.items():
+            names = (self._hosts[node].name for node in pair)
+            require(local_time - since < IDLE_MAX_NS, "a free slot takes queued work", *names)
+
+    def _idle_pairs(self, now: Instant) -> list[tuple[NodeId, NodeId]]:
+        if not all(map(_is_healthy, self._hosts.values())):
+            return []
+        nodes = {me: host.node for me, host in self._hosts.items() if host.node is not None}
+        return [
+            (idle, busy)
+            for busy, victim in nodes.items()
+            if victim.scheduler.runner.schedule.waiting and _has_long_queue(victim)
+            for idle, thief in nodes.items()
+            if _is_idle(thief) and _are_linked(thief, victim)
+            if all(
+                _may_move(shard, nodes.get(shard.scheduler), victim, thief, now)
+                for shard in _queue_of(victim)
+            )
+        ]
+
+    def on_killed(self, host: Host) -> None:
+        self._since = {pair: since for pair, since in self._since.items() if host.id not in pair}
+
+
+def _is_healthy(host: Host) -> bool:
+    """Return whether no fault delays a host, misleads it or makes it drop packets."""
+    return not (host.clock or host.backlog or host.is_black_hole or host.blobs.full)
+
+
+def _is_idle(node: Node) -> bool:
+    """Return whether a node on mains power holds nothing and would accept work."""
+    runner = node.scheduler.runner
+    work = runner.policy
+    is_able = work.slots > 0 and work.remote and work.craft is None and not node.is_drained
+    return is_able and not runner.held and not node.router.outages.schedules
+
+
+def _are_linked(one: Node, other: Node) -> bool:
+    return one is other or (_has_short_link(one, other) and _has_short_link(other, one))
+
+
+def _has_short_link(node: Node, peer: Node) -> bool:
+    links = (each for each in node.neighbours.view() if each.node == peer.config.node)
+    return any(each.ready and each.delay_ns <= DELAY_MAX_NS for each in links)
+
+
+def _queue_of(node: Node) -> list[HeldShard]:
+    held = node.scheduler.runner.held.values()
+    return [shard for shard in held if shard.state in (RunState.FETCHING, RunState.QUEUED)]
+
+
+def _has_long_queue(node: Node) -> bool:
+    """Return whether the last shard of a node's queue must wait for `LONG_QUEUE_NS` or more."""
+    ahead_ns = sum(expected_run_ns(shard.offer) for shard in _queue_of(node)[:-1])
+    return ahead_ns >= LONG_QUEUE_NS * max(1, node.config.work.slots) and not node.is_drained
+
+
+def _may_move(
+    shard: HeldShard, coordinator: Node | None, victim: Node, thief: Node, now: Instant
+) -> bool:
+    """Return whether a queued shard is plain work that its coordinator could give to `thief`."""
+    offer = shard.offer
+    if coordinator is None or coordinator.config.placement is not None:
+        return False
+    job = coordinator.scheduler.view().jobs.get(offer.job)
+    if job is None or shard.state is not RunState.QUEUED or expected_run_ns(offer) > SHARD_MAX_NS:
+        return False
+    me = thief.config.node
+    is_plain = job.row.spec.placement == PlacementSpec() and not job.row.copies
+    task = victim.scheduler.runner.schedule.view()[1].get((offer.job, offer.shard, offer.epoch))
+    return (
+        is_plain
+        and task is not None
+        and task.fed_ns < SECOND
+        and task.begins_at is None
+        and offer.kind in thief.config.work.kinds
+        and job.shards[offer.shard].phase is Phase.HELD
+        and me not in job.watches[offer.shard].declined
+        and _are_linked(coordinator, victim)
+        and (_are_linked(coordinator, thief) or coordinator is victim)
+        and job.sink in (coordinator.config.node, victim.config.node, me)
+        and coordinator.scheduler.loads.reputation.trusts(me, now)
+        and thief.scheduler.loads.reputation.trusts(victim.config.node, now)
+        and not {me, victim.config.node} & {*coordinator.router.suspects, *thief.router.suspects}
+    )
+
+
+class BootstrapDials(Invariant):
+    """Checks that a node dials every address of a seed, and dials no seed during a planned gap."""
+
+    def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
+        super().__init__(reached, verifier)
+        self._addresses: dict[NodeId, dict[NodeId, set[str]]] = {}
+        """The addresses of each seed that each running node has been given since it started."""
+        self._joined: dict[NodeId, Instant] = {}
+        """The running nodes that have had a planned link since they were last given an address.
+
+        Each has the last time at which it had a link, since it joins anew after a day without one.
+        """
+
+    def after_event(
+        self,
+        host: Host,
+        event: Event,
+        message: LinkMessage | None,
+        effects: Sequence[Effect],
+        local_time: Instant,
+    ) -> None:
+        if type(event) is BootstrapAddressChanged:
+            self._on_address(host, event)
+        if host.id not in self._addresses:
+            return
+        node = host.node
+        assert node is not None
+        if local_time - self._joined.get(host.id, local_time) >= bootstrap.GAP_MAX_NS:
+            del self._joined[host.id]
+        for effect in effects:
+            if type(effect) is OpenLink and effect.node in self._addresses[host.id]:
+                self._check_dial(host, effect, local_time)
+        if host.config.site and _uses_planned_link(node):
+            self._joined[host.id] = local_time
+
+    def _on_address(self, host: Host, event: BootstrapAddressChanged) -> None:
+        seeds = self._addresses.setdefault(host.id, {})
+        if event.wanted:
+            seeds.setdefault(event.node, set()).add(event.address)
+            self._joined.pop(host.id, None)
+        else:
+            seeds.pop(event.node, None)
+
+    def _check_dial(self, host: Host, dial: OpenLink, now: Instant) -> None:
+        """Check a dial of a seed, unless a user, a caller or the plan has asked for it."""
+        node = host.node
+        assert node is not None
+        neighbours = node.neighbours
+        if not neighbours.wants_standing_link(dial.node) or neighbours.keeps_standing_link(
+            dial.node
+        ):
+            return
+        self.reached["a seed was dialled"] += 1
+        given = self._addresses[host.id][dial.node]
+        is_complete = given <= set(dial.addresses) or len(dial.addresses) >= ADDRESSES_MAX
+        require(is_complete, "every address of a seed is tried", host.name, dial)
+        router = node.router
+        is_gap = not any(router.planned_peers(at).sites for at in (now - GAP_NOTICE_NS, now))
+        is_bridged = is_gap and host.id in self._joined and _is_healthy(host)
+        require(not is_bridged, "a planned gap stays a gap", host.name, dial)
+
+    def on_killed(self, host: Host) -> None:
+        self._addresses.pop(host.id, None)
+        self._joined.pop(host.id, None)
+
+
+def _uses_planned_link(node: Node) -> bool:
+    neighbours = node.neighbours
+    in_use = (each for each in neighbours.view() if neighbours.ready_link(each.node) == each.link)
+    return any(not each.standing for each in in_use)
