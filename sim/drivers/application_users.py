@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import AsyncIterator, Callable
 from copy import copy
-from dataclasses import dataclass
-from typing import Any
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
 
 import msgspec
 import trio
@@ -20,12 +20,14 @@ from meshd.core import BlobStored
 from meshd.daemon.applications.chat import Chats, Question
 from meshd.daemon.applications.frames import stream_frames
 from meshd.daemon.applications.gateway import Gateway
+from meshd.daemon.applications.serving import Serving
 from meshd.daemon.applications.streams import MeshStream, MeshStreams
+from meshd.daemon.model_names import find_model
 from meshd.daemon.planner import PlanSource
 from meshd.serving.generation import SamplingParameters
 from meshd.sky import parse_duration
 from protocols.delimited import DelimitedReader, delimited
-from protocols.errors import MeshError
+from protocols.errors import MeshError, NotFound
 from protocols.serve import CONTEXT_MAX, MESSAGE_BYTES_MAX
 from protocols.stream import Target
 from protocols.types import SECOND, Instant
@@ -33,9 +35,13 @@ from sim.drivers.application_world import ApplicationWorld
 from sim.engine.host import Host
 from sim.engine.modelled_models import modelled_model, output_of, response_to
 from sim.engine.random_streams import random_stream
+from sim.history.entries import EndModel, Entry, ReadStream, StartModel, UseModel, WriteStream
+from sim.history.log import HistoryLog
 from sim.invariants import serving as invariants
+from sim.invariants.liveness import living_hosts
 from sim.outcomes.outcome import Outcome, RequestOutcome, StreamOutcome
-from sim.scenario.actions import Infer, OpenStream, ServeModel, StopModel
+from sim.scenario.actions import Backup, Infer, OpenStream, Rollback, ServeModel, StopModel
+from sim.scenario.node_selection import as_names
 from sim.scenario.topology import Topology
 from sim.world import World
 
@@ -43,21 +49,40 @@ SOURCE_DOWN = "source-down"
 """The error code of a stream or request whose own node was down or has crashed."""
 
 
+class _Disk(NamedTuple):
+    """A node's disk, from one wipe or rollback to the next."""
+
+    node: str
+    losses: int
+
+
 @dataclass(slots=True)
 class _Model:
     """A model that a scenario has served."""
 
+    id: int
+    name: str
+    content: str
+    """The CID of `blob`, which tells the model from others with its name."""
     blob: bytes
     stages: int
-    is_stopped: bool = False
+    origin: _Disk
+    stops: list[_Disk] = field(default_factory=list)
+    """The disk of each node at which a client has stopped the model."""
+
+    def is_at(self, serving: Serving | None) -> bool:
+        """Return whether a node controls this model."""
+        controller = serving.controllers.kept.get(self.name) if serving else None
+        return controller is not None and controller.deployment.spec.id == self.id
 
 
 class ApplicationUsers:
     """Performs a scenario's actions on streams and served models, and records their outcomes."""
 
-    def __init__(self, world: World, topology: Topology) -> None:
+    def __init__(self, world: World, topology: Topology, history: HistoryLog | None = None) -> None:
         assert isinstance(world, ApplicationWorld)
         self.world = world
+        self._history = history or HistoryLog(lambda: world.now, is_enabled=False)
         self.recovered_at: Instant = world.now
         """The time at which the scenario last ended all faults."""
         self._failures: list[str] = []
@@ -67,11 +92,13 @@ class ApplicationUsers:
             ServeModel: self._serve,
             StopModel: self._stop,
             Infer: self._infer,
+            Backup: self._back_up,
+            Rollback: self._roll_back,
         }
         """The handler of each action type."""
         self._streams: list[tuple[StreamOutcome, bytes]] = []
         self._requests: list[RequestOutcome] = []
-        self._models: dict[str, _Model] = {}
+        self._models: list[_Model] = []
         world.on_tunnel = self._receive
         if topology.sky is not None and topology.policy is not None:
             world.plan_source = PlanSource(topology.sky, topology.policy)
@@ -92,13 +119,80 @@ class ApplicationUsers:
 
     def check_liveness(self) -> None:
         """Check that streams and models have recovered from all faults, or raise `Violation`."""
-        served = [name for name, model in self._models.items() if not model.is_stopped]
-        requests = (request for request in self._requests if request.model in served)
+        world = self.world
+        living = self._living_serving()
+        models = [self._facts_of(model, living) for model in self._models]
+        latest = invariants.latest_by_name(models)
+        served = [name for name, model in latest.items() if invariants.is_owed(model)]
+        requests = (
+            request
+            for request in self._requests
+            if request.model in served and request.source not in world.revoked
+        )
         streams = (stream for stream, _ in self._streams)
         invariants.check_recovered(streams, requests, self.recovered_at)
-        for name, model in self._models.items():
-            controllers = self.controllers_of(name)
-            invariants.check_controllers(self.world, name, controllers, is_stopped=model.is_stopped)
+        invariants.check_models(world, models)
+        for name, serving in living.items():
+            invariants.check_replicas(world, name, serving.host.controllers())
+
+    def final_reads(self) -> None:
+        """Record in the history which model a client at each living node reaches by each name."""
+        living = self._living_serving()
+        for host in living_hosts(self.world) if self._models else ():
+            for name in dict.fromkeys(model.name for model in self._models):
+                model = self._model_reached(host, name, living)
+                use = UseModel(name, model.content if model else "")
+                self._history.instant(host.name, use, "" if model else "unknown-model", final=True)
+
+    def _model_reached(self, host: Host, name: str, living: dict[str, Serving]) -> _Model | None:
+        """Return the model of the controller that a node's look-up of a name leads to, if any."""
+        try:
+            keeper = self.world.name_of(find_model(self.world.context_of(host), name).controller)
+        except NotFound:
+            return None
+        return next(
+            (m for m in self._models if m.name == name and m.is_at(living.get(keeper))), None
+        )
+
+    def _living_serving(self) -> dict[str, Serving]:
+        """Return the model serving of each running node that has started it and is not revoked."""
+        running = sorted(self.world.running.items())
+        revoked = self.world.revoked
+        return {
+            name: each.serving for name, each in running if each.is_serving and name not in revoked
+        }
+
+    def _facts_of(self, model: _Model, living: dict[str, Serving]) -> invariants.ModelFacts:
+        def has_kept(disk: _Disk) -> bool:
+            return disk.node in living and disk == self._disk_of(disk.node)
+
+        origin = living.get(model.origin.node)
+        tombstone = origin.controllers.groups.tombstones.get(model.id) if origin else None
+        return invariants.ModelFacts(
+            id=model.id,
+            name=model.name,
+            origin=model.origin.node,
+            is_stopped=bool(model.stops),
+            is_stop_kept=any(map(has_kept, model.stops)),
+            is_origin_intact=has_kept(model.origin),
+            controllers=[name for name, serving in living.items() if model.is_at(serving)],
+            reason=tombstone.reason if tombstone else None,
+        )
+
+    # --- disks ----------------------------------------------------------------------------------
+
+    def _disk_of(self, node: str) -> _Disk:
+        return _Disk(node, self.world.disk_losses[node])
+
+    def _back_up(self, action: Backup) -> None:
+        self.world.injector.table[Backup](action)
+        for name in as_names(action.nodes):
+            self.world.back_up_home(self.world.host(name))
+
+    def _roll_back(self, action: Rollback) -> None:
+        self.world.injector.table[Rollback](action)
+        for name in as_names(action.nodes):
+            self.world.restore_home(self.world.host(name))
 
     # --- streams --------------------------------------------------------------------------------
 
@@ -121,6 +215,7 @@ class ApplicationUsers:
         outcome, data = self._streams[number]
         size = -(-len(data) // action.writes)
         code = SOURCE_DOWN
+        write = self._history.invoke(action.source, WriteStream(str(number), len(data)))
         try:
             stream = streams.open(
                 self.world.host(action.destination).id, Target("tcp", str(number))
@@ -136,12 +231,15 @@ class ApplicationUsers:
         finally:
             outcome.code = code
             outcome.ended_at = self.world.now
+            self._history.complete(write, "unknown" if code else "ok", code=code)
 
     async def _receive(self, host: Host, stream: MeshStream) -> None:
         outcome, sent = self._streams[int(stream.target.host)]
         offset = 0
         while True:
             data = await stream.receive_some()
+            start = offset if sent.startswith(data, offset) else sent.find(data)
+            self._history.instant(host.name, ReadStream(stream.target.host, start, len(data)))
             invariants.check_bytes(outcome, sent, offset, data)
             if not data:
                 return stream.send_eof()
@@ -156,7 +254,8 @@ class ApplicationUsers:
         if host.node is None:
             return self._failures.append(f"{action.name} was not served: {host.name} is down")
         compute_ns = parse_duration(action.compute)
-        blob = modelled_model(world.seed, action.name, compute_ns, action.model_bytes)
+        weights = action.name + "'" * sum(model.name == action.name for model in self._models)
+        blob = modelled_model(world.seed, weights, compute_ns, action.model_bytes)
         cid = host.blobs.put(blob)
         world.inject(host, BlobStored(cid, len(blob)))
         request = ServeRequest(
@@ -170,26 +269,40 @@ class ApplicationUsers:
             on=list(action.on),
             replicas=action.replicas,
         )
+        controllers = world.applications_of(host).serving.controllers
         try:
-            world.applications_of(host).serving.controllers.start(request)
+            controllers.start(request)
         except MeshError as error:
+            self._history.instant(host.name, StartModel(action.name, cid), error.code)
             return self._failures.append(f"{action.name} was not served: {error.message}")
-        self._models[action.name] = _Model(blob, action.stages)
+        self._history.instant(host.name, StartModel(action.name, cid))
+        number = controllers.groups.own()[-1].term.model
+        origin = self._disk_of(host.name)
+        self._models.append(_Model(number, action.name, cid, blob, action.stages, origin))
 
     def _stop(self, action: StopModel) -> None:
-        controllers = self.controllers_of(action.name)
-        if not controllers:
+        nodes = [action.source] if action.source else self.controllers_of(action.name)
+        if not nodes:
             return self._failures.append(f"{action.name} was not stopped: it has no controller")
-        applications = self.world.applications_of(self.world.host(controllers[0]))
-        applications.serving.controllers.stop(action.name)
-        self._models[action.name].is_stopped = True
+        host = self.world.host(nodes[0])
+        if host.node is None:
+            return self._failures.append(f"{action.name} was not stopped: {host.name} is down")
+        controllers = self.world.applications_of(host).serving.controllers
+        live = [model for model, group in controllers.groups.by_model.items() if group.is_member]
+        if not controllers.stop(action.name):
+            return self._failures.append(f"{action.name} was not stopped: it is not at {host.name}")
+        for model in self._models:
+            group = controllers.groups.by_model.get(model.id)
+            if model.id in live and model.name == action.name and not (group and group.is_member):
+                model.stops.append(self._disk_of(host.name))
+                self._history.instant(host.name, EndModel(model.name, model.content))
 
     def _infer(self, action: Infer) -> None:
         world = self.world
         times = (world.now + round(n * SECOND / action.rate_hz) for n in range(action.count))
         requests = [RequestOutcome(action.model, action.source, at) for at in times]
         self._requests += requests
-        client = _Client(world, action, requests, self._models)
+        client = _Client(world, action, requests, self._models, self._history)
         host = world.host(action.source)
         if host.node is None:
             return client.fail(len(requests), SOURCE_DOWN)
@@ -208,11 +321,15 @@ class _Client:
         world: ApplicationWorld,
         action: Infer,
         requests: list[RequestOutcome],
-        models: dict[str, _Model],
+        models: list[_Model],
+        history: HistoryLog,
     ) -> None:
         self._world = world
         self._action = action
         self._models = models
+        self._history = history
+        self._uses: deque[Entry] = deque()
+        """The history's entries for the frames of the current session that await an answer."""
         self._waiting = deque(requests)
         """The requests without an answer, including those that are not due yet."""
         self._sent = self._answered = 0
@@ -240,19 +357,30 @@ class _Client:
             pieces.append(str(piece))
 
         code = SOURCE_DOWN
+        use = self._history.invoke(action.source, UseModel(action.model))
         try:
             speed = (await chats.answer(question, emit)).speed
             code = ""
         except MeshError as error:
             code = error.code
-            return
+            return self._history.complete(use, "fail", code=code)
         finally:
             request.code = code
             request.ended_at = self._world.now
         request.node = speed.route[-1]
         self._world.sometimes("a response went on after a handover", speed.hand_overs)
-        correct = response_to(prompt, self._models[action.model].stages, action.tokens)
-        invariants.check_output(request, "".join(pieces).encode(), correct.encode())
+        text = "".join(pieces).encode()
+        self._check(
+            request, use, text, lambda m: response_to(prompt, m.stages, action.tokens).encode()
+        )
+
+    def _check(
+        self, request: RequestOutcome, use: Entry, output: bytes, correct: Callable[[_Model], bytes]
+    ) -> None:
+        """Check an answer, and record in the history which model has given it."""
+        models = {correct(model): model for model in self._models if model.name == request.model}
+        invariants.check_output(request, output, models)
+        self._history.complete(use, "ok", UseModel(request.model, models[output].content))
 
     async def send_frames(self, gateway: Gateway) -> None:
         """Send the requests as one stream of frames, and open a new one after an error."""
@@ -262,6 +390,7 @@ class _Client:
             while self._waiting:
                 await self._wait_for(self._waiting[0])
                 self._sent = self._answered = 0
+                self._uses.clear()
                 await stream_frames(gateway, action.model, options, self._body(), self._on_answer)
         finally:
             self.fail(len(self._waiting), SOURCE_DOWN)
@@ -284,6 +413,7 @@ class _Client:
         for request in tuple(self._waiting):
             await self._wait_for(request)
             self._sent += 1
+            self._uses.append(self._history.invoke(request.source, UseModel(request.model)))
             yield delimited(self._inputs_of(request))
 
     async def _on_answer(self, data: bytes) -> None:
@@ -298,6 +428,8 @@ class _Client:
         request.node = answer.node_name
         request.code = answer.code
         self._world.sometimes("a request was answered after a handover", answer.gap_ms is not None)
-        if not answer.code:
-            correct = output_of(self._models[request.model].blob, self._inputs_of(request))
-            invariants.check_output(request, answer.outputs, correct)
+        use = self._uses.popleft()
+        if answer.code:
+            return self._history.complete(use, "fail", code=answer.code)
+        inputs = self._inputs_of(request)
+        self._check(request, use, answer.outputs, lambda model: output_of(model.blob, inputs))

@@ -6,7 +6,9 @@ replaced: the driver, the blob store and the model worker.
 
 from __future__ import annotations
 
+import shutil
 import tempfile
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from functools import cached_property, partial
@@ -65,6 +67,11 @@ class ApplicationWorld(World):
         return {}
 
     @cached_property
+    def disk_losses(self) -> Counter[str]:
+        """The number of times that each host's files were erased or rolled back, by host name."""
+        return Counter()
+
+    @cached_property
     def loop(self) -> GuestLoop:
         loop = GuestLoop(self)
         loop.start()
@@ -87,6 +94,24 @@ class ApplicationWorld(World):
             self.loop.spawn(applications.run_until_crash)
             self.loop.run_until_idle()
         return self.running[host.name]
+
+    def context_of(self, host: Host) -> DaemonContext:
+        """Return a context for look-ups at a running host, without starting its applications."""
+        return _context_of(self, host, _HeapDriver(self, host))
+
+    def back_up_home(self, host: Host) -> None:
+        """Copy the files of a host's applications, for a later `restore_home`."""
+        _copy_folder(self.home_of(host), self.home_of(host).with_suffix(".backup"))
+
+    def restore_home(self, host: Host) -> None:
+        """Replace the files of a crashed host's applications with their last backup, if any."""
+        _copy_folder(self.home_of(host).with_suffix(".backup"), self.home_of(host))
+        self.disk_losses[host.name] += 1
+
+    def wipe(self, name: str) -> None:
+        super().wipe(name)
+        shutil.rmtree(self.home_of(self.host(name)), ignore_errors=True)
+        self.disk_losses[name] += 1
 
     def close(self) -> None:
         """Stop all applications and remove their files."""
@@ -133,6 +158,13 @@ class ApplicationWorld(World):
             self.applications_of(host).driver.notify(effect)
 
 
+def _copy_folder(source: Path, destination: Path) -> None:
+    """Make a folder equal to another, which may not exist."""
+    shutil.rmtree(destination, ignore_errors=True)
+    if source.exists():
+        shutil.copytree(source, destination)
+
+
 class HostApplications(Applications):
     """The applications of one simulated host, from a start to the next crash."""
 
@@ -172,6 +204,8 @@ class _HeapDriver(Driver):
         self._world.recorder.record(note, self._world.now)
         is_takeover = note.code == "model-taken-over"
         self._world.sometimes("a standby took over as a model's controller", is_takeover)
+        if note.code == "model-cancelled":
+            self._world.sometimes(f"a model was cancelled: {note.fields['reason']}")
 
     def notify(self, notification: BlobStored | BlobFailed) -> None:
         self._notify(notification)

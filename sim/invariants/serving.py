@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from itertools import combinations
+from collections.abc import Container, Iterable, Sequence
+from dataclasses import dataclass
 
-from protocols.types import SECOND, Instant
+from meshd.serving.tombstones import NAME_CONFLICT
+from protocols.types import SECOND, Instant, NodeId
 from sim.engine.simulator import Simulator
 from sim.invariants.invariant import require
 from sim.invariants.liveness import are_connected, settled_links
@@ -23,6 +24,8 @@ REUNION_NS = 10 * SECOND
 
 def check_bytes(stream: StreamOutcome, sent: bytes, offset: int, data: bytes) -> None:
     """Check what a stream's receiver has read at `offset`. Empty `data` ends the stream."""
+    is_new = not data or offset == stream.delivered_bytes
+    require(is_new, "a stream's bytes reach an application at most once", stream, offset)
     is_next = data == sent[offset : offset + len(data)]
     require(is_next, "a stream's bytes arrive once and in order", stream, offset)
     require(bool(data) or offset == len(sent), "a stream ends after its last byte", stream, offset)
@@ -34,9 +37,9 @@ def check_answer(waiting: Sequence[RequestOutcome], number: int, expected: int) 
     require(is_next, "every request gets exactly one answer, in order", number, expected)
 
 
-def check_output(request: RequestOutcome, output: bytes, correct: bytes) -> None:
-    """Check that an answer holds the model's output for the request's own input."""
-    require(output == correct, "an answer belongs to its request", request)
+def check_output(request: RequestOutcome, output: bytes, correct: Container[bytes]) -> None:
+    """Check that an answer is the output, for the request's input, of a model with its name."""
+    require(output in correct, "an answer belongs to its request", request)
 
 
 def check_recovered(
@@ -57,17 +60,63 @@ def check_recovered(
         require(not is_late or request.sent_at > recovered_at, "every request is answered", request)
 
 
-def check_controllers(
-    simulator: Simulator, model: str, controllers: Sequence[str], *, is_stopped: bool
-) -> None:
-    """Check which nodes control a model after the mesh has recovered.
+@dataclass(slots=True)
+class ModelFacts:
+    """A model that a scenario has served, with what the nodes that are alive know of it."""
+
+    id: int
+    name: str
+    origin: str
+    is_stopped: bool
+    """Whether a client has stopped the model."""
+    is_stop_kept: bool
+    """Whether the node at which it was stopped is alive, and has kept its disk since."""
+    is_origin_intact: bool
+    """Whether the origin is alive, and has kept its disk since it served the model."""
+    controllers: list[str]
+    reason: str | None
+    """The reason for the model's end that its origin reports, or None if it knows of no end."""
+
+
+def latest_by_name(models: Iterable[ModelFacts]) -> dict[str, ModelFacts]:
+    """Return the model that has the right to each name."""
+    return {model.name: model for model in sorted(models, key=lambda model: model.id)}
+
+
+def is_owed(model: ModelFacts) -> bool:
+    """Return whether the latest model of a name must be served, because nothing has ended it."""
+    return model.is_origin_intact and not model.is_stopped
+
+
+def check_models(simulator: Simulator, models: Sequence[ModelFacts]) -> None:
+    """Check which nodes control each model after the mesh has recovered.
 
     Nodes that a gap between contacts separates, or has just separated, may each be a controller.
     """
-    if is_stopped:
-        require(not controllers, "a stopped model stays stopped", model, controllers)
-        return
     links = settled_links(simulator, REUNION_NS)
-    has_rivals = any(are_connected(simulator, links, *two) for two in combinations(controllers, 2))
-    is_one = bool(controllers) and not has_rivals
-    require(is_one, "a served model has one controller", model, controllers)
+
+    def have_met(ones: Iterable[str], others: Sequence[str]) -> bool:
+        pairs = ((one, other) for one in ones for other in others if one != other)
+        return any(are_connected(simulator, links, *pair) for pair in pairs)
+
+    for model in models:
+        controllers = model.controllers
+        require(not (model.is_stop_kept and controllers), "a stopped model stays stopped", model)
+        is_revoked = model.origin in simulator.revoked
+        require(not (is_revoked and controllers), "a revoked node's model is cancelled", model)
+        latest = latest_by_name(models)[model.name]
+        is_orphan = model is latest and is_owed(model) and not controllers
+        is_one = not is_orphan and not have_met(controllers, controllers)
+        require(is_one, "a served model has one controller", model)
+        if model is not latest:
+            is_alone = not have_met(controllers, latest.controllers)
+            require(is_alone, "one name means one served model", model, latest)
+            has_lost = is_owed(model) and have_met([model.origin], latest.controllers)
+            is_told = not has_lost or model.reason == NAME_CONFLICT
+            require(is_told, "the owner of a replaced model is told", model, latest)
+
+
+def check_replicas(simulator: Simulator, host: str, controllers: Iterable[NodeId]) -> None:
+    """Check the controllers of the replicas on a node after the mesh has recovered."""
+    revoked = simulator.revoked.intersection(map(simulator.name_of, controllers))
+    require(not revoked, "no replica serves a revoked controller", host, sorted(revoked))

@@ -4,10 +4,15 @@ from __future__ import annotations
 
 from msgspec.structs import replace
 
-from meshd.daemon.applications.replicas import LoadedPart
+from meshd.daemon.applications import streams
+from meshd.daemon.applications.controller_groups import ControllerGroups
+from meshd.daemon.applications.name_conflicts import NameConflicts
+from meshd.daemon.applications.replicas import LoadedPart, ReplicaHost
 from meshd.power.solar_supply import SolarSupply
 from meshd.serving.failover import ControllerGroup
 from meshd.serving.frame_session import FrameSession
+from meshd.serving.tombstones import Tombstones
+from meshd.streams.admission import Admission
 from meshd.streams.connection import Connection
 from tests.mutants.registry import mutant
 
@@ -33,6 +38,16 @@ def fin_overtakes_data(original):
 @mutant("a stream's FIN waits for a write that never comes", Connection, "_new_segments")
 def bare_fin_never_sent(original):
     return lambda self, now: original(self, now) if self._unsent else []
+
+
+@mutant("a restarted daemon accepts the tickets of its former life", Admission, "is_valid")
+def old_ticket_accepted(original):
+    return lambda self, ticket: bool(ticket)
+
+
+@mutant("a stream that may have been accepted is opened again", streams, "may_reopen")
+def stream_reopened_blindly(original):
+    return lambda age_ns, memory_ns: True
 
 
 @mutant("the second response to a resent frame is delivered too", FrameSession, "on_reply")
@@ -88,6 +103,40 @@ def controllers_never_step_down(original):
         return original(self, node, replace(state, term=self.term) if is_rival else state)
 
     return on_state
+
+
+@mutant("a controller ignores another model with its model's name", NameConflicts, "on_rival")
+def name_conflict_ignored(original):
+    return lambda self, node, spec: False
+
+
+@mutant("a model that loses its name ends without a reason", ControllerGroups, "bury")
+def loser_not_told(original):
+    return lambda self, term, reason: original(self, term, "")
+
+
+@mutant("a restart forgets the tombstones of models", Tombstones, "restore")
+def tombstones_forgotten(original):
+    return lambda self, saved: None
+
+
+@mutant("a standby that has taken over ignores a stop", ControllerGroup, "on_state")
+def stop_lost_in_partition(original):
+    def on_state(self, node, state):
+        is_ignored = state.term.is_stopped and self.is_controller and self._me != self.term.origin
+        return [] if is_ignored else original(self, node, state)
+
+    return on_state
+
+
+@mutant("standbys keep the model of a revoked origin", ControllerGroups, "_is_origin_revoked")
+def revoked_origin_ignored(original):
+    return lambda self, group: False
+
+
+@mutant("replicas outlive their controller's revocation", ReplicaHost, "_unload_revoked")
+def revoked_replica_stays(original):
+    return lambda self: None
 
 
 @mutant("the power of replicas is not metered", SolarSupply, "set_replica_load")

@@ -18,7 +18,20 @@ from sim.drivers.discrete_event import NodeMesh, run_mesh
 from sim.experiment import ScenarioRunner
 from sim.outcomes.metrics import compute_metrics
 from sim.outcomes.outcome import Outcome
-from sim.scenario.actions import Action, Infer, Kill, OpenStream, Outage, ServeModel, StopModel
+from sim.scenario.actions import (
+    Action,
+    Backup,
+    Destroy,
+    Infer,
+    Kill,
+    OpenStream,
+    Outage,
+    Partition,
+    Revoke,
+    Rollback,
+    ServeModel,
+    StopModel,
+)
 from sim.scenario.schema import Cable, NodeRules, Scenario
 from sim.scenario.topology import build_topology
 
@@ -36,13 +49,14 @@ def run(
     look: Callable[[NodeMesh], object] = lambda mesh: mesh.users.controllers_of("model"),
     craft: str = "none",
     seconds: int = 80,
+    operators: int = 0,
 ) -> tuple[Outcome, list[object]]:
     """Run a timeline, and return its outcome and what `look` returned at each second."""
     scenario = Scenario(
         *("served", "", "", "", f"{seconds}s"),
         members=NAMES,
         cables=tuple(Cable(pair) for pair in combinations(NAMES, 2)),
-        node=NodeRules(craft=craft),
+        node=NodeRules(craft=craft, operators=operators),
         timeline=timeline,
     )
     topology = build_topology(scenario, Path())
@@ -90,6 +104,79 @@ def test_a_model_that_was_stopped_stays_stopped_when_its_origin_returns() -> Non
     assert [replicas for replicas, _ in seen[24:]] == [1, 1] + [0] * 54
     assert seen[-1] == (0, 0)
     assert [request.code for request in outcome.requests] == ["unknown-model"]
+
+
+def replicas_on(mesh: NodeMesh) -> list[str]:
+    running = sorted(mesh.users.world.running.items())
+    return [name for name, each in running if each.is_serving and each.serving.host.controllers()]
+
+
+def test_a_stop_unloads_the_model_on_each_side_of_a_partition_that_learns_of_it() -> None:
+    outcome, seen = run(
+        replace(SERVE, replicas=2),
+        Infer(source="user", count=40, rate_hz=1, at="5s"),
+        Partition(nodes=("b", "user"), at="10s", lasting="20s"),
+        StopModel(source="origin", at="20s"),
+        look=replicas_on,
+        seconds=50,
+    )
+    assert [seen[at] for at in (19, 22, 29, 49)] == [["a", "b"], ["b"], ["b"], []]
+    assert outcome.requests[23].node == "b"
+    assert outcome.requests[-1].code == "unknown-model"
+
+
+def test_a_stop_outlasts_an_origin_that_is_restored_from_a_backup() -> None:
+    """The backup names no standby, and the standbys have restarted since the stop."""
+    _, controllers = run(
+        Partition(nodes="origin", at="1s", lasting="5s"),
+        replace(SERVE, on=(), at="5s"),
+        Backup(nodes="origin", at="5.5s"),
+        StopModel(at="25s"),
+        Kill(nodes=("a", "b", "user"), at="30s", lasting="1s"),
+        Rollback(nodes="origin", at="30s"),
+        seconds=50,
+    )
+    assert [controllers[at] for at in (24, 29, 49)] == [["origin"], [], []]
+
+
+def test_a_model_that_is_served_again_is_not_displaced_by_the_stopped_one() -> None:
+    outcome, controllers = run(
+        SERVE,
+        Partition(nodes=("a", "b"), at="10s", lasting="20s"),
+        StopModel(source="origin", at="15s"),
+        ServeModel(source="user", on=("user",), at="25s"),
+        Infer(source="a", at="45s"),
+        seconds=50,
+    )
+    assert [controllers[at] for at in (29, 49)] == [["a", "user"], ["user"]]
+    assert [request.node for request in outcome.requests] == ["user"]
+
+
+def test_a_standby_that_was_down_during_the_revocation_cancels_the_model() -> None:
+    """It is the only standby, and starts without the certificate of the origin."""
+    outcome, controllers = run(
+        replace(SERVE, on=("a",)),
+        Destroy(nodes="origin", at="10s"),
+        Kill(nodes="a", at="10s", lasting="10s"),
+        Revoke(nodes="origin", at="12s"),
+        seconds=40,
+        operators=1,
+    )
+    assert controllers[-1] == []
+    assert outcome.counters["note.model-cancelled"] == 1
+
+
+def test_the_replica_of_a_revoked_node_is_unloaded_and_its_client_fails() -> None:
+    outcome, seen = run(
+        SERVE,
+        Infer(source="user", count=20, rate_hz=2, at="5s"),
+        Revoke(nodes="origin", at="10.2s"),
+        look=replicas_on,
+        seconds=20,
+        operators=1,
+    )
+    assert (seen[10], seen[12]) == (["a"], [])
+    assert [not request.code for request in outcome.requests] == [True] * 11 + [False] * 9
 
 
 def test_a_response_goes_on_within_a_second_of_a_silent_stage_failing() -> None:
