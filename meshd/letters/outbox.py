@@ -25,7 +25,7 @@ from meshd.routing.router import Router
 from protocols.bounds import LETTER_BYTES_MAX
 from protocols.forward import PacketIds
 from protocols.letter import Letter, Receipt
-from protocols.types import SECOND, Instant, NodeId, PacketId
+from protocols.types import MILLISECOND, SECOND, Instant, NodeId, PacketId
 
 LETTER_PORT = "letter"
 """Packet port that carries letters and their receipts."""
@@ -63,8 +63,18 @@ LETTER_ROW = "letter/"
 COUNT_ROW = "letter-count"
 """Key of the stored row that holds the highest reserved sequence number for stream letters."""
 
-COUNT_BLOCK = 1_000
+COUNT_BLOCK = 100
 """Number of letter sequence numbers reserved per disk write, so that a crash never reuses one."""
+
+COUNT_TICK_NS = 4 * MILLISECOND
+"""Period of the clock from which sequence numbers start, like TCP's initial sequence numbers.
+
+A receiver discards a letter whose number is not above the last one of its stream. A sender that has
+lost its disk must therefore not start again from 1, or from the count in a backup.
+"""
+
+COUNT_START_MAX = (1 << 40) - (1 << 34)
+"""Highest number that the clock may give. The protocol allows numbers up to 2^40."""
 
 
 class PostedLetter(msgspec.Struct, frozen=True, array_like=True):
@@ -141,7 +151,8 @@ class LetterOutbox:
                 self._sending[posted.letter.id] = LetterInTransit(posted, None, now)
                 self._quotas.add(posted.destination, posted.letter)
             elif key == COUNT_ROW:
-                self._count = self._reserved = int(value)
+                self._count = int(value)
+        self._reserved = self._count = max(self._count, min(now // COUNT_TICK_NS, COUNT_START_MAX))
 
     def post(self, event: LetterPosted, now: Instant) -> list[Effect]:
         """Persist a new outgoing letter and start sending it.

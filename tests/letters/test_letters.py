@@ -323,6 +323,20 @@ def test_numbers_go_on_after_a_restart() -> None:
     assert letter_of(a.post("y", stream="s")[0]).number > first
 
 
+@pytest.mark.parametrize("has_backup", [False, True], ids=["wiped", "restored"])
+def test_a_stream_goes_on_after_its_sender_has_lost_its_disk(has_backup: bool) -> None:
+    """The receiver would acknowledge a letter with a number that it has seen, and discard it."""
+    a = LetterNode(A)
+    b = LetterNode(B)
+    b.get(a.post("x", stream="s")[0], A)
+    backup = {outbox_module.COUNT_ROW: a.rows[outbox_module.COUNT_ROW]} if has_backup else {}
+    for seconds, name in ((5, "y"), (10, "z")):
+        a.rows = dict(backup)
+        a.restart(T0 + seconds * SECOND)
+        b.get(a.post(name, stream="s")[0], A)
+    assert b.unread == ["x", "y", "z"]
+
+
 def test_streams_that_are_remembered_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(mailboxes, "STREAMS_MAX", 2)
     a = LetterNode(A)
