@@ -170,7 +170,10 @@ MESH_CODES: dict[str, dict[str, tuple[str, str]]] = {
             "No node with this name or id is known.",
             "List the nodes with `meshd nodes`.",
         ),
-        "ambiguous-node": ("Several nodes have this name.", "Use the node's id."),
+        "ambiguous-node": (
+            "Several nodes that may be alive have this name, or all that have it are gone.",
+            "Use the node's id.",
+        ),
         "bad-node-id": (
             "The text is not a valid node id.",
             "Copy the id from `meshd id` on that node.",

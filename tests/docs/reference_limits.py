@@ -210,7 +210,11 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
         Limit(
             "standing links (`meshd connect`)", "meshd.forwarding:STANDING_MAX", "", "standing-full"
         ),
-        Limit("bootstrap addresses", "meshd.forwarding:BOOTSTRAP_MAX", "", "bootstrap-full"),
+        Limit("bootstrap nodes", "meshd.forwarding:BOOTSTRAP_MAX", "", "bootstrap-full"),
+        Limit(
+            "added addresses of one bootstrap node; a further one replaces the oldest",
+            "meshd.forwarding:SEED_ADDRESSES_MAX",
+        ),
         Limit(
             "received frames queued for processing, before backpressure pauses the links",
             "meshd.daemon:INBOX_FRAMES_MAX",
