@@ -10,8 +10,8 @@ The coordinator learns of leadership changes and committed rows by polling for `
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
-from dataclasses import dataclass, field, replace
+from collections.abc import Collection
+from dataclasses import dataclass, replace
 from typing import TypeAlias
 
 import msgspec
@@ -19,8 +19,6 @@ import msgspec
 import protocols
 from meshd.core import (
     BlobPushed,
-    BlobUnwanted,
-    BlobWanted,
     Effect,
     PayloadArrived,
     PayloadOffered,
@@ -30,8 +28,8 @@ from meshd.core import (
 from meshd.core.refusals import refusal
 from meshd.core.revision import REVISION
 from meshd.jobs.job import ActiveJob
+from meshd.jobs.replica import ReplicatedJob
 from meshd.jobs.replicated_rows import (
-    JOB_KEY,
     RecordCheck,
     job_row_from,
     job_to_rows,
@@ -45,8 +43,8 @@ from meshd.placement.messenger import PUSHED_MAX
 from meshd.placement.node_loads import LoadTable
 from meshd.placement.replicas import choose_replicas
 from meshd.replication.leader import LEADER_HEARTBEAT_NS
-from meshd.replication.raft import CATCH_UP_NS, HEAD_KEY, RaftNode
-from meshd.replication.reconfiguration import LOOK_NS, MembershipChange
+from meshd.replication.raft import HEAD_KEY, RaftNode
+from meshd.replication.reconfiguration import LOOK_NS
 from meshd.replication.state import RaftOutput, fits_messages, hard_states
 from meshd.routing.router import Router
 from protocols.bounds import GUARDIANS_MAX, PARTS_MAX, SHARDS_MAX, SPLIT_PARTS_MAX
@@ -60,10 +58,9 @@ from protocols.guard import (
     GuardMessage,
     Members,
     Term,
-    Version,
 )
 from protocols.priority import Priority
-from protocols.types import MINUTE, SECOND, Cid, Duration, Instant, JobId, NodeId
+from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
 
 GUARD_PORT = "guard"
 """The mesh port on which the guardians of jobs exchange Raft messages."""
@@ -89,23 +86,11 @@ It is long enough for a second search for members.
 ALONE_NS = 10 * SECOND
 """Interval between attempts to replicate a job for which too few other nodes were available."""
 
-LAPSE_NS = 2 * MINUTE
-"""Time after a job's deadline at which it is abandoned if no end has been committed."""
-
 QUORUM_LOST = "quorum-lost"
 """The error code of a job that was abandoned because no quorum could commit its end."""
 
 MESSAGE_LIFETIME_NS = 30 * SECOND
 """Time after which the mesh drops a Raft message that it has not been able to deliver."""
-
-FETCHES_MAX = 256
-"""Maximum number of a job's blobs that a guardian fetches at once.
-
-The next group is requested when all fetches of the current group have ended.
-"""
-
-FETCH_NS = 60 * SECOND
-"""Timeout for a guardian's fetch of a job's blob or checkpoint from the leader."""
 
 FETCH_AGAIN_NS = 5 * SECOND
 """Delay before a guardian retries a failed fetch of one of a job's blobs."""
@@ -543,127 +528,3 @@ class JobReplicator:
     def _forget(self, name: JobId) -> list[Effect]:
         raft = self.replicas.pop(name).raft
         return [Persist(f"{GUARD_ROW}{name}/{key}", None) for key in (HEAD_KEY, *raft.rows)]
-
-
-@dataclass(slots=True)
-class ReplicatedJob:
-    """This node's replica of one job: its Raft member, and the blobs needed to take over."""
-
-    raft: RaftNode
-    lapsed: bool = False
-    """Whether the job was abandoned long after its deadline without a committed end."""
-
-    leads: bool = False
-    """Whether the local coordinator has been told that this node leads the job."""
-    reported_rows: set[str] = field(default_factory=set)
-    """The keys of the rows that the local coordinator already knows about."""
-    reported_version: Version = 0
-    """The newest committed version whose rows have been passed to the local coordinator."""
-    accept_by: Instant | None = None
-    """Time at which the job is accepted even without all guardians; None once it is accepted."""
-    is_seeded: bool = False
-    """Whether the first members skipped the learner stage, and so may lack the job's blobs."""
-    membership: MembershipChange = field(default_factory=MembershipChange)
-    features: frozenset[str] = frozenset()
-    """The protocol features that a node must support to become a guardian of this job."""
-
-    keeps_blobs: bool = False
-    """Whether this replica has started to fetch and pin the job's blobs."""
-    missing: dict[Cid, None] = field(default_factory=dict)
-    fetching: dict[Cid, None] = field(default_factory=dict)
-    kept: dict[Cid, None] = field(default_factory=dict)
-    fetch_at: Instant | None = None
-    """Time at which failed blob fetches are retried, or None if no retry is scheduled."""
-
-    checkpoints: dict[int, CheckpointAvailable] = field(default_factory=dict)
-    """Each shard's newest completely fetched checkpoint, kept in case this node takes over."""
-    arriving: dict[int, CheckpointAvailable] = field(default_factory=dict)
-    """The newer checkpoints that are still being fetched from the leader, by shard."""
-
-    @property
-    def has_job(self) -> bool:
-        """Whether this replica has received the rows that define the job."""
-        return f"{JOB_KEY}0" in self.raft.rows
-
-    @property
-    def lapses_at(self) -> Instant:
-        return self.raft.hard_state.ends_at + LAPSE_NS
-
-    def next_deadline(self) -> Instant:
-        look_at = self.membership.look_at if self.leads else None
-        times = (self.raft.next_deadline(), look_at, self.accept_by, self.fetch_at, self.lapses_at)
-        return min(at for at in times if at is not None)
-
-    # --- files of the job -----------------------------------------------------------------------
-
-    @property
-    def has_all_blobs(self) -> bool:
-        return self.keeps_blobs and not self.fetching and not self.missing
-
-    def keep_blobs(self, me: NodeId) -> list[Effect]:
-        """Start fetching and pinning the job's blobs, unless that has already begun."""
-        if self.keeps_blobs or not self.has_job:
-            return []
-        self.keeps_blobs = True
-        spec = job_row_from(self.raft.rows).spec
-        self.missing = dict.fromkeys(spec.cids)
-        self.raft.catch_up_ns = CATCH_UP_NS * max(1, len(spec.shards) // SHARDS_MAX)
-        return self.fetch(me)
-
-    def fetch(self, me: NodeId) -> list[Effect]:
-        """Request the next group of missing blobs from the leader, unless fetches are in flight."""
-        self.fetch_at = None
-        if self.fetching:
-            return []
-        source = self.raft.hard_state.voice or me
-        cids = list(self.missing)[:FETCHES_MAX]
-        for cid in cids:
-            del self.missing[cid]
-            self.fetching[cid] = None
-        return [BlobWanted(cid, source, FETCH_NS) for cid in cids]
-
-    def push_blobs(self, nodes: Iterable[NodeId]) -> list[Effect]:
-        """Push the job's small blobs to newly invited guardians, without waiting for requests."""
-        cids = [*self.kept, *self.fetching, *self.missing][:PUSHED_MAX]
-        return [BlobPushed(cid, node) for node in nodes for cid in cids]
-
-    def release_blobs(self) -> list[Effect]:
-        """Unpin all blobs and checkpoints that this replica keeps for the job."""
-        released = [BlobUnwanted(cid) for cid in (*self.kept, *self.fetching)]
-        self.keeps_blobs = False
-        self.kept = {}
-        self.fetching = {}
-        self.missing = {}
-        return [*released, *self.drop_checkpoints({*self.checkpoints, *self.arriving})]
-
-    # --- checkpoints of its shards --------------------------------------------------------------
-
-    def on_checkpoint(self, source: NodeId, checkpoint: CheckpointAvailable) -> list[Effect]:
-        """Fetch a checkpoint from the leader, unless one is already being fetched for the shard."""
-        if checkpoint.shard in self.arriving or source != self.raft.hard_state.voice:
-            return []
-        self.arriving[checkpoint.shard] = checkpoint
-        return [BlobWanted(checkpoint.state, source, FETCH_NS)]
-
-    def on_checkpoint_stored(self, cid: Cid) -> list[Effect]:
-        """Replace a shard's checkpoint if the newly stored blob is the one being fetched for it."""
-        shards = [shard for shard, entry in self.arriving.items() if entry.state == cid]
-        replaced = [self.checkpoints[i].state for i in shards if i in self.checkpoints]
-        self.checkpoints |= {shard: self.arriving.pop(shard) for shard in shards}
-        return [BlobUnwanted(state) for state in replaced]
-
-    def on_checkpoint_failed(self, cid: Cid) -> None:
-        """Abandon a checkpoint whose fetch failed, so that the shard's next one can be fetched."""
-        self.arriving = {i: entry for i, entry in self.arriving.items() if entry.state != cid}
-
-    def take_checkpoints(self) -> tuple[CheckpointAvailable, ...]:
-        """Remove and return the stored checkpoints, for the coordinator to own after a takeover."""
-        checkpoints = tuple(self.checkpoints.values())
-        self.checkpoints = {}
-        return checkpoints
-
-    def drop_checkpoints(self, shards: Iterable[int]) -> list[Effect]:
-        """Release the stored and incoming checkpoints of shards that will not be resumed."""
-        tables = (self.checkpoints, self.arriving)
-        entries = [table.pop(shard, None) for shard in shards for table in tables]
-        return [BlobUnwanted(entry.state) for entry in entries if entry is not None]

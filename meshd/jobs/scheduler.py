@@ -49,7 +49,8 @@ from meshd.jobs.child_host import ChildHost
 from meshd.jobs.coordinator import JobCoordinator
 from meshd.jobs.job import ActiveJob
 from meshd.jobs.receipts import ReceiptSigner
-from meshd.jobs.replicator import GUARD_PORT, JobReplicator, ReplicatedJob
+from meshd.jobs.replica import ReplicatedJob
+from meshd.jobs.replicator import GUARD_PORT, JobReplicator
 from meshd.jobs.shard_runner import HeldShard, Lease, ShardRunner, WorkPolicy
 from meshd.jobs.sink import Sink
 from meshd.jobs.states import JobStatus, JobView

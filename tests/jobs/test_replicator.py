@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from meshd.contacts import plan_from_contacts
-from meshd.jobs import replicator
+from meshd.jobs.replica import LAPSE_NS
 from meshd.jobs.sink_failover import LOST_NS
 from meshd.jobs.states import JobStatus
 from meshd.placement.replicas import choose_replicas
@@ -160,7 +160,7 @@ def test_a_job_whose_guardians_are_mostly_lost_ends_as_unknown() -> None:
         world.kill(lost)
     world.run_for(MINUTE)
     assert status(world, job) is JobStatus.RUNNING
-    world.run_for(replicator.LAPSE_NS)
+    world.run_for(LAPSE_NS)
     assert status(world, job) is JobStatus.UNKNOWN
 
 

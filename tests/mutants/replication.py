@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from meshd.jobs.replicator import ReplicatedJob
+from meshd.jobs.replica import ReplicatedJob
 from meshd.replication.state import HardState
 from tests.mutants.registry import mutant
 
