@@ -12,6 +12,7 @@ from typing import Annotated, TypeAlias
 import msgspec
 from msgspec import Meta
 
+from protocols.appended import LastFieldOptional
 from protocols.bounds import (
     GUARDIANS_MAX,
     ROW_BYTES_MAX,
@@ -36,6 +37,16 @@ Members: TypeAlias = Annotated[tuple[Node_, ...], Meta(max_length=GUARDIANS_MAX)
 """The node ids of a job's guardians, which are the voting members of its Raft group."""
 
 
+Incarnation: TypeAlias = Nanoseconds
+"""A number that a guardian changes whenever it may have lost track of what it acknowledged.
+
+It is the time at which the guardian's process started, so a restored disk cannot bring it back.
+"""
+
+InputsDigest: TypeAlias = Annotated[bytes, Meta(min_length=16, max_length=16)]
+"""The 16-byte BLAKE2b hash of the CIDs of a run's inputs, joined in order."""
+
+
 class Row(msgspec.Struct, frozen=True, array_like=True):
     """One key-value pair of a job's replicated record."""
 
@@ -43,7 +54,7 @@ class Row(msgspec.Struct, frozen=True, array_like=True):
     value: Annotated[bytes, Meta(max_length=ROW_BYTES_MAX)]
 
 
-class AppendRows(msgspec.Struct, frozen=True, array_like=True, tag="guard"):
+class AppendRows(LastFieldOptional, frozen=True, tag="guard"):
     """The leader's request that a follower store a new state (Raft's AppendEntries).
 
     A message that carries no rows and no new version is a heartbeat.
@@ -66,9 +77,11 @@ class AppendRows(msgspec.Struct, frozen=True, array_like=True, tag="guard"):
     ends_at: Nanoseconds
     """The job's deadline, in mission time."""
     rows: Annotated[tuple[Row, ...], Meta(max_length=16_384)]
+    absent: Members | None = None
+    """The members that are not known to hold the job and its files, or None if all do."""
 
 
-class AppendReply(msgspec.Struct, frozen=True, array_like=True, tag="guarded"):
+class AppendReply(LastFieldOptional, frozen=True, tag="guarded"):
     """A follower's reply to `AppendRows`, which reports the state that it has on disk."""
 
     job: Job_
@@ -84,10 +97,14 @@ class AppendReply(msgspec.Struct, frozen=True, array_like=True, tag="guarded"):
     """Whether the follower also stores all of the job's blobs, which it needs to become leader."""
     behind: bool
     """Whether the follower lacks the delta's base version, so that it needs a full snapshot."""
+    incarnation: Incarnation | None = None
+    """The follower's incarnation, or None if either node runs release 0.3.0 or earlier."""
 
 
-class RequestVote(msgspec.Struct, frozen=True, array_like=True, tag="seek"):
+class RequestVote(LastFieldOptional, frozen=True, tag="seek"):
     """A candidate's request for a vote in `term`, sent after its election timeout has expired."""
+
+    optional_items = 2
 
     job: Job_
     term: Term
@@ -97,6 +114,10 @@ class RequestVote(msgspec.Struct, frozen=True, array_like=True, tag="seek"):
     """The version of the state that the candidate has stored (Raft's `lastLogIndex`)."""
     trial: bool
     """Whether this is a PreVote request, which changes no voter's term or vote."""
+    ends_at: Nanoseconds | None = None
+    """The job's deadline, which tells it from another job with the same id, or None if unknown."""
+    incarnation: Incarnation | None = None
+    """The incarnation that the receiver had before the job existed, or None if it is unknown."""
 
 
 class VoteReply(msgspec.Struct, frozen=True, array_like=True, tag="backed"):
@@ -112,7 +133,7 @@ class VoteReply(msgspec.Struct, frozen=True, array_like=True, tag="backed"):
     granted: bool
 
 
-class MemberRemoved(msgspec.Struct, frozen=True, array_like=True, tag="dismissed"):
+class MemberRemoved(LastFieldOptional, frozen=True, tag="dismissed"):
     """A notice that the receiver is not in a job's Raft group as of state (term, version).
 
     The receiver deletes its copy of the job's record.
@@ -121,9 +142,19 @@ class MemberRemoved(msgspec.Struct, frozen=True, array_like=True, tag="dismissed
     job: Job_
     term: Term
     version: Version
+    ends_at: Nanoseconds | None = None
+    """The job's deadline, which tells it from another job with the same id, or None if unknown."""
 
 
-class CheckpointAvailable(msgspec.Struct, frozen=True, array_like=True, tag="ahead"):
+class JobExists(msgspec.Struct, frozen=True, array_like=True, tag="taken"):
+    """The reply to an `AppendRows` from a node that holds a different job with the same id."""
+
+    job: Job_
+    ends_at: Nanoseconds
+    """The deadline of the job that is refused, copied from the request."""
+
+
+class CheckpointAvailable(LastFieldOptional, frozen=True, tag="ahead"):
     """The leader's notice to the other guardians that it has a new checkpoint of a shard.
 
     Each guardian fetches the checkpoint, so that the shard can resume from it after a failover.
@@ -135,10 +166,12 @@ class CheckpointAvailable(msgspec.Struct, frozen=True, array_like=True, tag="ahe
     """The CID of the checkpoint, which can be fetched from the leader."""
     ran_ns: Nanoseconds
     """Total time for which the shard had run when it saved the checkpoint."""
+    inputs: InputsDigest | None = None
+    """The inputs from which the checkpoint was made, or None if the shard takes no outputs."""
 
 
 RaftMessage: TypeAlias = AppendRows | AppendReply | RequestVote | VoteReply | MemberRemoved
-"""Any message of the Raft protocol proper, which excludes checkpoint notices."""
+"""Any message of the Raft protocol proper, which excludes notices and refusals."""
 
-GuardMessage: TypeAlias = RaftMessage | CheckpointAvailable
+GuardMessage: TypeAlias = RaftMessage | CheckpointAvailable | JobExists
 """Any message on packet port "guard"."""

@@ -8,6 +8,8 @@ epoch), where the epoch is a fencing token.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from hashlib import blake2b
 from typing import Annotated, TypeAlias
 
 import msgspec
@@ -34,7 +36,7 @@ from protocols.bounds import (
     Text,
     WorkNanoseconds,
 )
-from protocols.guard import Members
+from protocols.guard import InputsDigest, Members
 from protocols.jobspec import Command, Files, JobPriority, Kind, Limits, RunOptions
 from protocols.receipt import SignedReceipt
 from protocols.sketch import Sketch
@@ -101,6 +103,11 @@ class Input(msgspec.Struct, frozen=True, array_like=True):
 
     cid: Cid_
     node: Node_
+
+
+def inputs_digest(inputs: Iterable[Input]) -> bytes:
+    """Return the `InputsDigest` of a run's inputs. It does not depend on where they are stored."""
+    return blake2b("".join(given.cid for given in inputs).encode(), digest_size=16).digest()
 
 
 class Offer(LastFieldOptional, frozen=True, tag="offer"):
@@ -267,7 +274,7 @@ class LogOutput(LastFieldOptional, frozen=True, tag="said"):
     """
 
 
-class CheckpointSaved(msgspec.Struct, frozen=True, array_like=True, tag="saved"):
+class CheckpointSaved(LastFieldOptional, frozen=True, tag="saved"):
     """A holder's notice that a shard has saved a checkpoint.
 
     The coordinator fetches the checkpoint, so that another node can resume if the holder is lost.
@@ -280,6 +287,8 @@ class CheckpointSaved(msgspec.Struct, frozen=True, array_like=True, tag="saved")
     """The CID of the checkpoint, which can be fetched from the holder."""
     ran_ns: Nanoseconds
     """Total time for which the shard had run at the checkpoint, summed over all its holders."""
+    inputs: InputsDigest | None = None
+    """The inputs of the run, or None if it has none or the holder runs release 0.3.0 or earlier."""
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True, tag="release"):

@@ -60,6 +60,9 @@ _STATUS: dict[str, int] = {
     "store-locked": 503,
     "disk-full": 503,
     "not-stored": 504,
+    "withdrawn": 503,
+    "not-durable": 503,
+    "outcome-unknown": 504,
 }
 """HTTP status for the error codes that do not use the default status of their exception class."""
 

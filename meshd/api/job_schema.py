@@ -13,6 +13,9 @@ from msgspec import Meta
 from meshd.api.schema import FollowRequest, JsonObject, Request
 from protocols.bounds import PUSHED_BYTES_MAX, TEXT_MAX
 
+STRICT_S_MAX = 3_600
+"""Maximum time, in seconds, for which a strict submission waits for the job's guardians."""
+
 
 class SubmitJobRequest(Request, frozen=True):
     """A job to be submitted, checked or planned."""
@@ -33,6 +36,10 @@ class SubmitJobRequest(Request, frozen=True):
     """Name of each shard's input file, for display; empty for a shard without one. Give one name
     for every shard, or none at all.
     """
+    strict_s: Annotated[float, Meta(gt=0, le=STRICT_S_MAX)] | None = None
+    """Makes the submission strict: no shard runs until the job is durable, and it is withdrawn if
+    that takes longer than this. If null, the job is accepted with the guardians that it has.
+    """
 
 
 class JobSummary(msgspec.Struct):
@@ -40,6 +47,10 @@ class JobSummary(msgspec.Struct):
 
     job: str
     """The job's id."""
+    identity: str
+    """The id with a tag for this submission, if the id was chosen. It can be used in place of the
+    id, and tells apart jobs that were given the same id at different nodes.
+    """
     name: str
     """The name given in the job's specification."""
     kind: str
@@ -75,7 +86,7 @@ class JobSummary(msgspec.Struct):
     replaced: int
     """Total number of times that the job's shards had to be placed again."""
     guardians: list[str]
-    """Names of the nodes that replicate the job's state, starting with the leader."""
+    """Names of the nodes that are known to hold the job's state, starting with the leader."""
     holders: int
     """Number of distinct nodes that hold or have finished shards of the job."""
     failed: int
@@ -103,8 +114,16 @@ class SubmittedJob(JobSummary):
     was started.
     """
     warnings: list[str]
-    """Human-readable warnings, for example that too few nodes run a release that can replicate the
-    job's state.
+    """Human-readable warnings, for example that too few guardians hold the job."""
+    disks: int
+    """Number of nodes that have the job and its files on disk."""
+    guardians_wanted: int
+    """Number of guardians that the job should have: as many as it asks for, or else three, or all
+    nodes of a smaller mesh.
+    """
+    durable: bool
+    """Whether a majority of `guardians_wanted` hold the job, and it survives the permanent loss of
+    any minority of its guardians. If not, and the job is still running, `warnings` says so.
     """
 
 

@@ -45,7 +45,7 @@ from meshd.cli.output import (
 )
 from meshd.cli.transfer_progress import TransferProgress
 from meshd.client.connection import Client, job_path
-from meshd.client.upload import submit_job
+from meshd.client.upload import STRICT_TIMEOUT_S, submit_job
 from meshd.jobfiles import build, read
 from protocols.errors import MeshError
 from protocols.jobspec import JobSpec
@@ -92,6 +92,22 @@ Deadline: TypeAlias = Annotated[
         "file.",
     ),
 ]
+Strict: TypeAlias = Annotated[
+    bool,
+    typer.Option(
+        "--strict",
+        help="Run nothing until a majority of the job's guardians (the nodes that replicate it) "
+        "have it on disk, and withdraw the job if that takes too long.",
+    ),
+]
+StrictTimeout: TypeAlias = Annotated[
+    str | None,
+    typer.Option(
+        "--strict-timeout",
+        help="Time after which --strict withdraws the job, such as 10s or 5m, and at most 1h. "
+        f"Implies --strict. Default: {STRICT_TIMEOUT_S:g}s.",
+    ),
+]
 AllNodes: TypeAlias = Annotated[
     bool,
     typer.Option(
@@ -120,6 +136,8 @@ def submit(
             "--detach", "-d", help="Print the job's id and return without waiting for it to finish."
         ),
     ] = False,
+    strict: Strict = False,
+    strict_timeout: StrictTimeout = None,
     home: Home = None,
     json: Json = False,
 ) -> None:
@@ -130,7 +148,9 @@ def submit(
     Example: meshd job submit digits.job.toml --sink Sydney
     """
     client = Client(home)
-    accepted = send_job(client, JobOverrides(sink, shards, split, deadline).job(file, client), name)
+    submission = Submission.from_options(name, strict, strict_timeout)
+    job = JobOverrides(sink, shards, split, deadline).job(file, client)
+    accepted = send_job(client, job, submission)
     if not detach:
         wait_for_job(client, accepted["job"], json, quiet=json)
     elif json:
@@ -140,16 +160,30 @@ def submit(
         print_status(f"accepted; follow it with: meshd job watch {accepted['job'][:8]}")
 
 
-def send_job(client: Client, job: build.BuiltJob, name: str | None) -> dict[str, Any]:
-    """Upload a job's files, submit the job, print any warnings, and return the daemon's response.
+@dataclass(frozen=True, slots=True)
+class Submission:
+    """The command-line options that say how a job is submitted."""
 
-    Args:
-        client: The connection to the daemon.
-        job: The specification and the files that it refers to.
-        name: The id for the job, or None for a random id.
-    """
+    id: str | None = None
+    """The id for the job, or None for a random id."""
+    strict_s: float | None = None
+    """The timeout of a strict submission, or None for an ordinary one."""
+
+    @classmethod
+    def from_options(cls, id: str | None, strict: bool, timeout: str | None) -> Submission:
+        if timeout is None:
+            return cls(id, STRICT_TIMEOUT_S if strict else None)
+        from meshd.sky.timescale import parse_duration  # imports NumPy
+
+        return cls(id, parse_duration(timeout) / SECOND)
+
+
+def send_job(client: Client, job: build.BuiltJob, submission: Submission) -> dict[str, Any]:
+    """Upload a job's files, submit the job, print any warnings, and return the daemon's answer."""
+    if submission.strict_s is not None:
+        print_status(f"waiting up to {format_duration(submission.strict_s)} for the guardians")
     with TransferProgress() as progress:
-        accepted = submit_job(client, job, name, progress.advance)
+        accepted = submit_job(client, job, submission.id, progress.advance, submission.strict_s)
     for warning in accepted.get("warnings", ()):
         print_warning(warning)
     if accepted["existing"]:

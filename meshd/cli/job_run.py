@@ -16,7 +16,15 @@ import typer
 
 from meshd.adapters.terminal import print_bytes, print_status, print_warning, working
 from meshd.cli.completion import complete_node
-from meshd.cli.job import build_job, job_failure, send_job, wait_for_job
+from meshd.cli.job import (
+    Strict,
+    StrictTimeout,
+    Submission,
+    build_job,
+    job_failure,
+    send_job,
+    wait_for_job,
+)
 from meshd.cli.job_result import mention_out_files
 from meshd.cli.job_stdin import STDIN_NAME, note_unread_stdin, spooled_stdin
 from meshd.cli.output import Home, Json, format_count
@@ -158,6 +166,8 @@ def run(
     radius_km: Radius = None,
     deadline: Deadline = "10m",
     name: JobId = None,
+    strict: Strict = False,
+    strict_timeout: StrictTimeout = None,
     home: Home = None,
     json: Json = False,
 ) -> None:
@@ -174,7 +184,8 @@ def run(
     keys["command"] = command
     keys["files"] = [*(file or ()), *command[:is_own]]
     keys["placement"] = placement_keys(node, label, region, radius_km)
-    run_job(Client(home), keys, name, stdin=stdin, json=json)
+    submission = Submission.from_options(name, strict, strict_timeout)
+    run_job(Client(home), keys, submission, stdin=stdin, json=json)
 
 
 def job_keys(
@@ -210,14 +221,14 @@ def placement_keys(
 def run_job(
     client: Client,
     keys: dict[str, Any],
-    name: str | None,
+    submission: Submission,
     *,
     stdin: bool,
     json: bool,
     complete: Completion = None,
 ) -> None:
     """Submit the job that these keys of a job file describe, and print its output."""
-    job, live = (_submit_stdin if stdin else _submit)(client, keys, name, complete)
+    job, live = (_submit_stdin if stdin else _submit)(client, keys, submission, complete)
     _await(client, job, live=live, json=json)
 
 
@@ -267,7 +278,7 @@ def _region(place: str | None, radius_km: float | None) -> dict[str, Any]:
 
 
 def _submit_stdin(
-    client: Client, keys: dict[str, Any], name: str | None, complete: Completion
+    client: Client, keys: dict[str, Any], submission: Submission, complete: Completion
 ) -> tuple[str, bool]:
     """Submit a job as `_submit` does, with standard input as its input.
 
@@ -283,11 +294,11 @@ def _submit_stdin(
                 f"meshd: standard input has {format_count(lines, 'line')}, so the job has "
                 f"{format_count(shards, 'shard')} instead of {keys['shards']}"
             )
-        return _submit(client, keys | {"input": str(path), "shards": shards}, name, complete)
+        return _submit(client, keys | {"input": str(path), "shards": shards}, submission, complete)
 
 
 def _submit(
-    client: Client, keys: dict[str, Any], name: str | None, complete: Completion
+    client: Client, keys: dict[str, Any], submission: Submission, complete: Completion
 ) -> tuple[str, bool]:
     """Submit a job built from job file keys, and return its id and whether its output is live."""
     title = Path(keys["command"][0]).name[:128]
@@ -304,7 +315,7 @@ def _submit(
         "job.live_output" in n.get("features", ()) for n in client.get("/v1/nodes")
     ):
         built.spec["live_output"] = True
-    job = send_job(client, built, name)["job"]
+    job = send_job(client, built, submission)["job"]
     if "input" not in keys:
         note_unread_stdin()
     return job, "live_output" in built.spec

@@ -11,6 +11,7 @@ import typer
 
 from meshd.adapters.terminal import print_warning
 from meshd.cli import job_run
+from meshd.cli.job import Submission
 from meshd.cli.output import Home, Json
 from meshd.client.connection import Client
 from meshd.client.executor_options import MEMORY_MB
@@ -100,7 +101,7 @@ def run(
         job.spec["python"] = _choose_python(client, job.spec["placement"], header, python)
         add_requirements(client, job, [*header.dependencies, *(packages or ())], warn=print_warning)
 
-    job_run.run_job(client, keys, name, stdin=stdin, json=json, complete=complete)
+    job_run.run_job(client, keys, Submission(name), stdin=stdin, json=json, complete=complete)
 
 
 def _read_script(script: Path) -> bytes:

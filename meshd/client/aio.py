@@ -56,7 +56,7 @@ class AsyncMesh:
 
         Args:
             job: A `Job`, or the path of a job file.
-            **options: The `id`, `folder` and `split` arguments of `Mesh.submit`.
+            **options: The other arguments of `Mesh.submit`, such as `id` and `strict`.
 
         Raises:
             MeshError: "bad-job-file" if the job is invalid, "job-exists" if a different job has

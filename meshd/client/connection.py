@@ -6,6 +6,7 @@ loads trio, takes 150 ms: as long as everything else that a command does.
 
 from __future__ import annotations
 
+import copy
 import os
 import socket
 import sys
@@ -73,6 +74,12 @@ class Client:
         self.home = home_to_use(home_folder()) if home is None else home_folder(Path(home))
         self.remote = os.environ.get(DAEMON_VARIABLE, "") if home is None else ""
         self._place = self.remote or str(self.home)
+
+    def patient(self, extra_s: float) -> Client:
+        """Return a client of the same daemon that waits `extra_s` longer for each response."""
+        client = copy.copy(self)
+        client._answer_s += max(0.0, extra_s)
+        return client
 
     def get(self, path: str, query: Mapping[str, str | None] | None = None) -> Any:
         """Send a GET request and return the decoded JSON. Query values of None are omitted."""

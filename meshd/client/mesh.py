@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from meshd.client.connection import Client, job_path
 from meshd.client.executor_options import WorkerOptions, open_executor
 from meshd.client.out_files import save_out_files, unreported_error
-from meshd.client.upload import send_files, submit_job
+from meshd.client.upload import STRICT_TIMEOUT_S, send_files, submit_job
 from meshd.escaping import for_terminal
 from meshd.jobfiles.build import BuiltJob, build
 from meshd.jobfiles.parser import JobDocument
@@ -113,11 +113,19 @@ class Mesh:
     # --- jobs -----------------------------------------------------------------------------------
 
     def submit(
-        self, job: Job | Path, id: str | None = None, folder: Path | None = None, split: int = 1
+        self,
+        job: Job | Path,
+        id: str | None = None,
+        folder: Path | None = None,
+        split: int = 1,
+        *,
+        strict: bool = False,
+        strict_timeout_s: float = STRICT_TIMEOUT_S,
     ) -> str:
         """Submit a job and return its id, without waiting for it to finish.
 
-        The job's files are uploaded to the daemon first. Warnings go to the "meshd" logger.
+        The job's files are uploaded to the daemon first. Warnings go to the "meshd" logger, for
+        example if too few guardians hold the job.
 
         Args:
             job: A `Job`, or the path of a job file.
@@ -127,6 +135,8 @@ class Mesh:
                 default. Paths in a job file are always relative to that file.
             split: Number of pipeline stages into which the job's ONNX model is split. Each stage
                 can run on a different node.
+            strict: Run nothing until the job would survive the loss of a minority of its guardians.
+            strict_timeout_s: Time after which a strict submission withdraws the job.
 
         Raises:
             InputError: "bad-job-file" or "bad-job" if the job is invalid (the message lists every
@@ -135,15 +145,26 @@ class Mesh:
             NotFound: "unknown-node" or "unknown-operator" if the job names an unknown one.
             MeshError: "job-exists" if a different job has this id, "no-candidates" if no known node
                 can run the job, "book-full" if the daemon has too many running jobs, or
-                "store-full" if it has no room for the files.
+                "store-full" if it has no room for the files. A strict submission raises "withdrawn"
+                after its timeout, or "outcome-unknown" if the withdrawal cannot be confirmed.
         """
-        accepted = submit_job(self._client, _built(self._client, job, folder, split), id)
+        built = _built(self._client, job, folder, split)
+        accepted = submit_job(
+            self._client, built, id, strict_s=strict_timeout_s if strict else None
+        )
         for warning in accepted.get("warnings", ()):
             _log.warning(warning)
         return str(accepted["job"])
 
     def run(
-        self, job: Job | Path, id: str | None = None, folder: Path | None = None, split: int = 1
+        self,
+        job: Job | Path,
+        id: str | None = None,
+        folder: Path | None = None,
+        split: int = 1,
+        *,
+        strict: bool = False,
+        strict_timeout_s: float = STRICT_TIMEOUT_S,
     ) -> list[Any]:
         """Submit a job, wait for it to finish and return its outputs.
 
@@ -155,6 +176,7 @@ class Mesh:
             folder: The folder that the paths in a `Job` are relative to; the working directory by
                 default.
             split: Number of pipeline stages into which the job's ONNX model is split.
+            strict: Makes the submission strict, with `strict_timeout_s`, as in `submit`.
 
         Returns:
             The output of each shard as bytes, in shard order. For a `Job` with a `function`, the
@@ -164,9 +186,19 @@ class Mesh:
             MeshError: "job-failed" if the job fails or is cancelled, or any other error of `submit`
                 and `result`.
         """
-        if isinstance(job, Job) and job.function is not None:
-            return self.values(self.submit(job, id, folder, split))
-        built = _built(self._client, job, folder, split)
+        has_function = isinstance(job, Job) and job.function is not None
+        if has_function or strict:
+            id = self.submit(
+                job, id, folder, split, strict=strict, strict_timeout_s=strict_timeout_s
+            )
+            if has_function:
+                return self.values(id)
+            self.wait(id)
+            return self.result(id)
+        return self._run_built(_built(self._client, job, folder, split), id)
+
+    def _run_built(self, built: BuiltJob, id: str | None) -> list[Any]:
+        """Run a job in a single request if the daemon can, and return its outputs."""
         try:
             accepted, *ended = self._client.lines_of(
                 "/v1/jobs/run", **send_files(self._client, built, id)

@@ -6,6 +6,7 @@ room and skips the blobs that the daemon already has.
 
 from __future__ import annotations
 
+import secrets
 from collections.abc import Callable, Iterator, Mapping
 from typing import Any
 
@@ -22,12 +23,19 @@ ASKED_FIRST_BYTES = 16 << 20
 INLINE_BYTES_MAX = 1 << 20
 """Maximum total size of the small files that are embedded in a job's submit request."""
 
+STRICT_TIMEOUT_S = 30.0
+"""Default time for which a strict submission waits for the job's guardians."""
+
 Progress = Callable[[int, int], None]
 """A progress callback, which receives the bytes sent so far and the total bytes to send."""
 
 
 def submit_job(
-    client: Client, job: BuiltJob, id: str | None, progress: Progress | None = None
+    client: Client,
+    job: BuiltJob,
+    id: str | None,
+    progress: Progress | None = None,
+    strict_s: float | None = None,
 ) -> dict[str, Any]:
     """Upload a job's files, submit the job and return the daemon's `SubmittedJob` record.
 
@@ -36,12 +44,15 @@ def submit_job(
         job: The job's specification and blobs.
         id: A job id that makes the submission idempotent, or None for a random one.
         progress: Called after each uploaded chunk.
+        strict_s: The timeout of a strict submission, or None for an ordinary one.
 
     Raises:
         MeshError: The daemon's reason for rejecting the job or its files, such as "job-exists",
             "no-candidates" or "store-full".
     """
     body = send_files(client, job, id, progress)
+    if strict_s is not None:
+        return _submit_strictly(client, body, strict_s)
     # Release 0.2.0 does not accept the names of inputs.
     unnamed = {key: value for key, value in body.items() if key != "input_names"}
     for request in (body, unnamed):
@@ -53,6 +64,23 @@ def submit_job(
     for data in unnamed.pop("blobs"):  # release 0.1.0 does not accept embedded blobs
         client.put_blob(data)
     return dict(client.post("/v1/jobs", **unnamed))
+
+
+def _submit_strictly(client: Client, body: dict[str, Any], strict_s: float) -> dict[str, Any]:
+    """Send a strict submission, under an id that makes it safe to repeat if no answer comes."""
+    job = body["id"] or secrets.token_hex(8)
+    try:
+        return dict(
+            client.patient(strict_s).post("/v1/jobs", **body | {"id": job}, strict_s=strict_s)
+        )
+    except MeshError as error:
+        if error.code == "bad-request" and "unknown field `strict_s`" in error.message:
+            message = "this daemon's release has no strict submissions; upgrade it"
+            raise InputError("bad-request", message) from None
+        if error.code not in ("daemon-gone", "time-out"):
+            raise
+        message = f"{error.message}; {job} may run, and submitting it again with that id is safe"
+        raise MeshError("outcome-unknown", message) from None
 
 
 def send_files(

@@ -229,6 +229,10 @@ class JobSubmitted:
     """The job's `protocols.jobspec.JobSpec`, encoded as msgpack."""
     input_names: tuple[str, ...] | UnsetType = UNSET
     """The name of each shard's input file for display, or UNSET if the client gave none."""
+    given_id: JobId | UnsetType = UNSET
+    """The id that the user chose, of which `job` is the identity, or UNSET if it is random."""
+    strict_ns: Duration | UnsetType = UNSET
+    """Time after which the job is withdrawn unless it is durable, or UNSET to accept it anyway."""
 
 
 @dataclass(frozen=True, slots=True)

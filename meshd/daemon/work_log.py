@@ -5,6 +5,7 @@ from __future__ import annotations
 from meshd.core import ReportJob, RunShard, ShardFinished
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import WorkStep
+from meshd.daemon.handlers.job_lookup import visible_id
 from meshd.scene.shard_history import ShardHistory
 from protocols.receipt import read_receipt
 from protocols.types import SECOND
@@ -30,26 +31,29 @@ class WorkLog:
         now_s = self._context.clock.now() / SECOND
         led = self._scheduler.coordinator.store.jobs
         if isinstance(step, ReportJob):
-            bar = history.on_step(
-                now_s, step.job, step.what, step.shard, step.node or "", step.code
-            )
+            shown = visible_id(self._context, step.job)
+            bar = history.on_step(now_s, shown, step.what, step.shard, step.node or "", step.code)
             if bar is not None and bar.started_s is None and step.job in led:
                 rows = led[step.job].shards[bar.shard : bar.shard + 1]
                 ran_s = sum(row.wall_ns for row in rows) / SECOND
                 bar.started_s = max(now_s - ran_s, self._context.started_at / SECOND)
             return
         job, shard, _ = step.run.rsplit("/", 2)
+        shown = visible_id(self._context, job)
         if isinstance(step, RunShard):
             if job not in led:
                 self._guests.add(step.run)
             bar = history.begin(
-                now_s, job, int(shard), self._context.me, "accepted" if job in led else "guest"
+                now_s, shown, int(shard), self._context.me, "accepted" if job in led else "guest"
             )
             bar.started_s = now_s
         elif step.run in self._guests:
             self._guests.remove(step.run)
             history.end(
-                now_s, job, int(shard), step.code if isinstance(step, ShardFinished) else "stopped"
+                now_s,
+                shown,
+                int(shard),
+                step.code if isinstance(step, ShardFinished) else "stopped",
             )
 
     def history(self) -> ShardHistory:
@@ -59,11 +63,12 @@ class WorkLog:
         for view in () if self._is_restored else self._scheduler.jobs():
             if view.row.submitted_at >= self._context.started_at:
                 continue
+            shown = visible_id(self._context, view.job)
             for shard, row in enumerate(view.rows):
                 receipt = read_receipt(row.receipt) if row.receipt else None
                 if receipt is not None and receipt.ended_at < self._context.started_at:
                     began_s = (receipt.ended_at - row.wall_ns) / SECOND
-                    self._history.begin(began_s, view.job, shard, row.holder or "", "accepted")
-                    self._history.end(receipt.ended_at / SECOND, view.job, shard, "ok")
+                    self._history.begin(began_s, shown, shard, row.holder or "", "accepted")
+                    self._history.end(receipt.ended_at / SECOND, shown, shard, "ok")
         self._is_restored = True
         return self._history

@@ -37,7 +37,7 @@ def attempt_ids(job: JobId) -> Iterator[JobId]:
 
 
 def first_id(view: JobView) -> JobId:
-    """Return the id under which the job was submitted, of which `view` is any attempt."""
+    """Return the identity of the first attempt at the job of which `view` is any attempt."""
     return view.row.retry_of or view.job
 
 
@@ -68,6 +68,7 @@ def next_attempt(view: JobView, home: NodeId, now: Instant) -> tuple[JobRow, lis
         sinks=() if view.sink == (view.row.spec.sink or home) else (view.sink,),
         input_names=view.row.input_names,
         retry_of=first_id(view),
+        long_id=view.row.long_id,
     )
     shards = [
         replace(shard, epoch=0, replaced=0, failures=0, code="", message="")

@@ -3,6 +3,9 @@
 A program may save its state while it runs (`limits.checkpoint_s`). The node that runs it reports
 each checkpoint, and the coordinator fetches it. A checkpoint is used only once it is stored here,
 because a copy on the running node alone would be lost with that node.
+
+The output of an earlier stage may differ when it is produced again. A checkpoint of a shard that
+takes such outputs therefore carries a digest of its inputs, and is used only with the same ones.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from meshd.core import BlobUnwanted, BlobWanted, Effect, ReportJob
+from meshd.jobs import stages
 from meshd.jobs.job import ActiveJob
 from meshd.jobs.replicator import JobReplicator
 from meshd.jobs.states import Phase
@@ -38,9 +42,13 @@ class Checkpoints:
     def on_saved(self, job: ActiveJob, source: NodeId, saved: CheckpointSaved) -> list[Effect]:
         """Fetch a newly reported checkpoint, unless one is already being fetched for the shard."""
         key = (job.name, saved.shard)
-        if key in self._arriving:
+        takes_outputs = bool(job.spec_of(saved.shard).takes)
+        watch = job.watches[saved.shard]
+        inputs = (saved.inputs or watch.inputs) if takes_outputs else None
+        if key in self._arriving or (takes_outputs and inputs is None):
             return []
-        self._arriving[key] = CheckpointAvailable(*key, saved.state, saved.ran_ns)
+        watch.inputs = inputs
+        self._arriving[key] = CheckpointAvailable(*key, saved.state, saved.ran_ns, inputs)
         return [BlobWanted(saved.state, source, FETCH_NS)]
 
     def on_blob_stored(self, cid: Cid, now: Instant) -> list[Effect]:
@@ -67,7 +75,8 @@ class Checkpoints:
         shard = checkpoint.shard
         row = job.shards[shard]
         dropped = self.drop(job, shard)
-        job.put(shard, replace(row, saved=checkpoint.state, saved_ns=checkpoint.ran_ns))
+        row = replace(row, saved=checkpoint.state, saved_ns=checkpoint.ran_ns)
+        job.put(shard, replace(row, saved_inputs=checkpoint.inputs))
         report = ReportJob(job.name, "saved", shard, row.holder)
         return [self._store.keep_shard(job, shard), *dropped, report]
 
@@ -77,27 +86,28 @@ class Checkpoints:
         row = job.shards[checkpoint.shard] if job else None
         if job is None or row is None or row.phase is Phase.DELIVERED:
             return False
-        is_outdated = job.watches[checkpoint.shard].has_outdated_input
-        return checkpoint.ran_ns > row.saved_ns and not is_outdated
+        if job.watches[checkpoint.shard].inputs not in (None, checkpoint.inputs):
+            return False  # The shard has been started again with other inputs.
+        return checkpoint.ran_ns > row.saved_ns or checkpoint.inputs != row.saved_inputs
 
-    def on_rerun(self, job: ActiveJob, shard: int) -> list[Effect]:
-        """Discard the checkpoints of the shards that take the output of one that runs again.
+    def before_offer(self, job: ActiveJob, shard: int) -> list[Effect]:
+        """Discard a shard's checkpoint unless it was made from the inputs that are being offered.
 
-        Its new output may differ from the one on which their saved state is based.
+        A pipeline shard whose inputs do not exist yet loses its checkpoint too. The caller persists
+        the shard's row.
         """
-        effects: list[Effect] = []
-        for consumer in job.consumers[job.shard_of(shard)]:
-            job.watches[consumer].has_outdated_input = True
-            if dropped := self.drop(job, consumer):
-                effects += [self._store.keep_shard(job, consumer), *dropped]
-        return effects
+        if not job.spec_of(shard).takes:
+            return []
+        inputs = job.watches[shard].inputs = stages.digest_of_inputs(job, shard)
+        is_valid = inputs is not None and inputs == job.shards[shard].saved_inputs
+        return [] if is_valid else self.drop(job, shard)
 
     def drop(self, job: ActiveJob, shard: int) -> list[Effect]:
         """Remove a shard's checkpoint from its row and release the blob."""
         row = job.shards[shard]
         if row.saved is None:
             return []
-        job.put(shard, replace(row, saved=None, saved_ns=0))
+        job.put(shard, replace(row, saved=None, saved_ns=0, saved_inputs=None))
         return [BlobUnwanted(row.saved)]
 
     def restore(self, job: ActiveJob) -> list[Effect]:

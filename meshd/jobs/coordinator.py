@@ -10,7 +10,7 @@ the end of the job take effect only once a quorum has stored them (`apply_replic
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from random import Random
 
 from msgspec.structs import replace
@@ -30,8 +30,10 @@ from meshd.core.revision import REVISION
 from meshd.intake.functions import CODE as BAD_FUNCTION
 from meshd.intake.functions import UserFunction
 from meshd.jobs import attempts, stages
+from meshd.jobs.acceptance import StrictSubmissions
 from meshd.jobs.batches import ShardBatcher
 from meshd.jobs.dispatcher import BATCHED, LIGHT_BYTES, ShardDispatcher
+from meshd.jobs.identity import JOB_EXISTS, WITHDRAWN, stem_of
 from meshd.jobs.job import ActiveJob, JobLog
 from meshd.jobs.last_voters import LastVoters
 from meshd.jobs.leases import Leases
@@ -47,6 +49,7 @@ from meshd.jobs.replicated_rows import (
 from meshd.jobs.replicator import (
     QUORUM_LOST,
     BecameLeader,
+    IdTaken,
     JobReplicator,
     LostLeadership,
     QuorumLost,
@@ -80,10 +83,13 @@ from protocols.job import (
     ShardMessage,
     Yield,
 )
-from protocols.types import SECOND, Instant, JobId, NodeId
+from protocols.types import SECOND, Duration, Instant, JobId, NodeId
 
 JOBS_MAX = 1_024
 """Maximum number of running jobs that one node coordinates at a time."""
+
+REVOKED = "revoked"
+"""The code of a job that was cancelled because the certificate of its origin was revoked."""
 
 RESTORED_NS = 30 * SECOND
 """Time after a coordinator restart in which holders of intermediate outputs must renew leases."""
@@ -94,6 +100,9 @@ class JobCoordinator:
 
     A shard that fails or loses its node is retried on its own, without affecting the others. A job
     ends when its last result is delivered, when it fails or is cancelled, or at its deadline.
+
+    Args:
+        is_revoked: Returns whether a node's certificate has been revoked, which cancels its jobs.
     """
 
     def __init__(
@@ -106,14 +115,17 @@ class JobCoordinator:
         revision: int = REVISION,
         zones: ZoneDirectory | None = None,
         placement: UserFunction | None = None,
+        is_revoked: Callable[[NodeId], bool] = lambda node: False,
     ) -> None:
         self._me = me
+        self._is_revoked = is_revoked
         self._revision = revision
         self._rng = rng
         self._loads = loads
         self._replicator = replicator
         """The Raft replication of job records, or None if jobs are never replicated."""
         self.store = JobStore(me)
+        self._strict = StrictSubmissions(self.store.running)
         self._leases = Leases(me, router, loads, self.store, replicator, revision)
         self._sink_failover = SinkFailover(me, router, self.store, self._leases, replicator)
         self._constraints = constraints = PlacementConstraints(router)
@@ -162,7 +174,11 @@ class JobCoordinator:
         return placed_at, [with_decline_reason(reasons, candidate) for candidate in candidates]
 
     def next_deadline(self) -> Instant | None:
-        times = (self.store.next_deadline(), self.broker.next_deadline())
+        times = (
+            self.store.next_deadline(),
+            self.broker.next_deadline(),
+            self._strict.next_deadline(),
+        )
         return min((at for at in times if at is not None), default=None)
 
     # --- commands from the local node -----------------------------------------------------------
@@ -186,8 +202,8 @@ class JobCoordinator:
         """Persist a new job, start replicating it and begin to place its shards.
 
         The job is reported as "accepted" immediately, or once its guardians have it if it is
-        replicated. It is "refused" with "job-exists" if the id is in use, or with "book-full" if
-        `JOBS_MAX` jobs are running.
+        replicated. It is "refused" with "job-exists" if the id is in use, with "book-full" if
+        `JOBS_MAX` jobs are running, or with "withdrawn" if a strict submission has timed out.
         """
         if code := self._submit_refusal(event.job):
             return [ReportJob(event.job, "refused", code=code)]
@@ -195,7 +211,10 @@ class JobCoordinator:
         spec = job_specs.decode(event.spec)
         copies = sample_copies(spec.verify, len(spec.shards), self._rng)
         row = JobRow(spec, now, copies=copies, home=self._me, input_names=event.input_names or None)
-        return [*effects, *self._start(self.store.add(event.job, row), now)]
+        if event.given_id and stem_of(event.given_id) != event.given_id:
+            row = replace(row, long_id=event.given_id)
+        job = self.store.add(event.job, row)
+        return [*effects, *self._start(job, now, event.strict_ns or 0)]
 
     def retry(self, view: JobView, now: Instant) -> list[Effect]:
         """Start the next attempt at a failed or cancelled job, which keeps the delivered results.
@@ -218,12 +237,19 @@ class JobCoordinator:
         """Return the code with which a new job of this id is refused, or "" if it may start."""
         is_replica = self._replicator is not None and self._replicator.is_replicated(name)
         if name in self.store.jobs or is_replica:
-            return "job-exists"
+            return JOB_EXISTS
         return "book-full" if len(self.store.running) >= JOBS_MAX else ""
 
-    def _start(self, job: ActiveJob, now: Instant) -> list[Effect]:
-        """Persist a job that has just been added, replicate it and place its waiting shards."""
+    def _start(self, job: ActiveJob, now: Instant, strict_ns: Duration = 0) -> list[Effect]:
+        """Persist a job that has just been added, replicate it and place its waiting shards.
+
+        With `strict_ns`, the job is neither accepted nor placed until it is durable.
+        """
         spec = job.row.spec
+        is_strict = strict_ns > 0
+        if is_strict:
+            self._strict.add(job.name, now + strict_ns)
+            job.claims_until = job.deadline
         job.place_at = now
         costs = self.broker.transfer_costs
         for manifest, parts in (spec.parts or {}).items():
@@ -231,10 +257,10 @@ class JobCoordinator:
         self._sink_failover.check(job, now)
         effects: list[Effect] = [self.store.keep_job(job)]
         at_once = self._revision >= 2 and costs.size_bytes(spec.cids) <= LIGHT_BYTES
-        replicated = (
-            self._replicator.replicate(job, now, at_once=at_once) if self._replicator else []
-        )
-        if not self._is_replicated(job):
+        replicated: list[Effect] = []
+        if self._replicator:
+            replicated = self._replicator.replicate(job, now, accepted=is_strict, at_once=at_once)
+        if not self._is_replicated(job) and not is_strict:
             effects.append(ReportJob(job.name, "accepted"))
         # Send the offers first, because running the shards takes longer than replicating the job.
         return [*effects, *self._pin(job), *self._advance(job, now), *replicated]
@@ -384,6 +410,11 @@ class JobCoordinator:
             effects += self._advance(job, now) if shards else []
         return persist_first(effects)
 
+    def on_revocation(self, now: Instant) -> list[Effect]:
+        """Cancel the jobs that were submitted at nodes whose certificates have been revoked."""
+        jobs = [job for job in self.store.running.values() if self._has_revoked_origin(job)]
+        return persist_first([effect for job in jobs for effect in self._settle(job, now)])
+
     def on_blob_stored(self, stored: BlobStored, now: Instant) -> list[Effect]:
         """Record a new blob's size for placement estimates, and keep it if it is a checkpoint."""
         self.broker.transfer_costs.set_size(stored.cid, stored.size)
@@ -402,6 +433,8 @@ class JobCoordinator:
         """Handle due timers: lease expiries, job deadlines, sink failover and placement retries."""
         self.broker.wake(now)
         effects: list[Effect] = []
+        for name in self._strict.overdue(now):
+            effects += self._end(self.store.running[name], JobStatus.CANCELLED, WITHDRAWN, now)
         # Expire leases first, so that no new offer refers to an output that has been lost.
         for job in self.store.running.values():
             for shard in job.expired(now) if now < job.deadline else ():
@@ -424,6 +457,10 @@ class JobCoordinator:
     def apply_replication(self, now: Instant) -> list[Effect]:
         """Apply the Raft commits and leadership changes that occurred since the last call."""
         effects: list[Effect] = []
+        for name in self._strict.take_durable(self._is_durable):
+            job = self.store.running[name]
+            job.claims_until = 0
+            effects += [ReportJob(name, "accepted"), *self._advance(job, now)]
         while self._replicator and (events := self._replicator.take_events()):
             for event in events:
                 effects += self._on_replication(event, now)
@@ -440,7 +477,14 @@ class JobCoordinator:
                 return [ReportJob(job.name, "accepted")]
             case RowsCommitted(rows=rows):
                 return self._on_committed(job, rows, now)
+            case IdTaken():
+                row = replace(job.row, status=JobStatus.FAILED, code=JOB_EXISTS, ended_at=now)
+                return [
+                    *self._close(job, row, now),
+                    ReportJob(job.name, "refused", code=JOB_EXISTS),
+                ]
             case LostLeadership():
+                self._strict.remove(job.name)
                 pinned = job.pinned_blobs if job.running else []
                 dropped = [*self.store.drop(job), ReportJob(job.name, "handed-over")]
                 return [*dropped, *self._end_children(job, now), *map(BlobUnwanted, pinned)]
@@ -450,6 +494,10 @@ class JobCoordinator:
 
     def _is_replicated(self, job: ActiveJob) -> bool:
         return self._replicator is not None and self._replicator.is_replicated(job.name)
+
+    def _is_durable(self, name: JobId) -> bool:
+        spec = self.store.jobs[name].row.spec
+        return self._replicator is None or self._replicator.durability(name, spec).is_safe
 
     def _propose_result(self, job: ActiveJob, stored: ResultStored, now: Instant) -> list[Effect]:
         """Propose a result that the sink has stored to the job's Raft group.
@@ -522,9 +570,11 @@ class JobCoordinator:
         return self._splitter.end(job, now) if self._splitter else []
 
     def _settle(self, job: ActiveJob, now: Instant) -> list[Effect]:
-        """End a running job if it has a failure code or no shard is left to deliver."""
+        """End a running job if it has failed, its origin is revoked or all results are there."""
         if not job.running:
             return []
+        if self._has_revoked_origin(job):
+            return self._end(job, JobStatus.CANCELLED, REVOKED, now)
         if job.failure_code:
             return self._end(job, JobStatus.FAILED, job.failure_code, now)
         is_delivered = job.count[Phase.DELIVERED] == len(job.shards)
@@ -533,6 +583,9 @@ class JobCoordinator:
         if job.is_exhausted and not self._sink_failover.is_switching(job):
             return self._end(job, JobStatus.FAILED, job.shards[min(job.failed)].code, now)
         return []
+
+    def _has_revoked_origin(self, job: ActiveJob) -> bool:
+        return self._is_revoked(job.row.home or self._me)
 
     def _pin(self, job: ActiveJob) -> list[Effect]:
         lifetime_ns = round(job.row.spec.deadline_s * SECOND)
@@ -550,6 +603,8 @@ class JobCoordinator:
         """Make the end of a job final: persist and report it, and release its leases and blobs."""
         report = ReportJob(job.name, row.status.value, code=row.code)
         effects: list[Effect] = [self.store.end(job, row), report]
+        if self._strict.remove(job.name):
+            effects.append(ReportJob(job.name, "refused", code=row.code))
         for shard, _ in job.rows_held():
             effects += self._leases.release(job, shard, row.code, now)
         return [*effects, *self._end_children(job, now), *map(BlobUnwanted, job.pinned_blobs)]

@@ -345,8 +345,8 @@ class ShardWatch:
     """Whether a node may still hold the shard from before a takeover or restart, and claim it."""
     awaiting_input: bool = False
     """Whether the shard is part of a pipeline and its holder is waiting for `InputsReady`."""
-    has_outdated_input: bool = False
-    """Whether one of the shard's inputs has been produced again since the shard was offered."""
+    inputs: bytes | None = None
+    """Digest of the inputs of the shard's latest run, or None if they are unknown or fixed."""
     begins_at: Instant = 0
     """Time at which a pipeline shard is expected to receive its inputs and start."""
     work_ns: Duration = 0

@@ -109,9 +109,7 @@ class Leases:
             lot: The shard's expected run time and the size of the data that it needs.
         """
         watch = job.watches[shard]
-        is_rerun = job.shards[shard].epoch > 0 and self._revision >= 3
-        discarded = self.checkpoints.on_rerun(job, shard) if is_rerun else []
-        watch.has_outdated_input = False
+        discarded = self.checkpoints.before_offer(job, shard)
         watch.awaits_claim = False
         watch.awaiting_input = shard in job.gangs and not stages.may_begin(job, shard)
         watch.work_ns = lot.work_ns
@@ -134,6 +132,7 @@ class Leases:
         """Let a node keep a shard that it got from an earlier leader, under a new epoch."""
         shard = claim.shard
         job.watches[shard].awaiting_input = isinstance(claim, Leased) and claim.unfed
+        job.watches[shard].inputs = None
         self._assign(job, shard, node, now)
         epoch = job.shards[shard].epoch
         adopt = Adopt(job.name, shard, epoch, claim.epoch, self._leaders(job.name))

@@ -18,7 +18,8 @@ import msgspec
 from msgspec.structs import replace
 
 from meshd.core import Effect, Event, JobRetried, JobSubmitted, Persist, ReportJob, Started
-from meshd.jobs.attempts import attempt_number, first_id
+from meshd.jobs.attempts import attempt_number
+from meshd.jobs.identity import given_id
 from meshd.jobs.replicated_rows import result_from
 from meshd.jobs.replicator import GUARD_ROW
 from meshd.jobs.scheduler import Scheduler
@@ -342,7 +343,7 @@ def _new_entry(view: JobView, submitter: Submitter) -> LedgerEntry:
     spec = view.row.spec
     return LedgerEntry(
         id=view.job,
-        job=first_id(view),
+        job=given_id(view),
         attempt=attempt_number(view),
         name=spec.name,
         kind="+".join(dict.fromkeys([spec.kind, *(stage.kind for stage in spec.stages)])),

@@ -60,6 +60,9 @@ class ReplicatedJob:
     features: frozenset[str] = frozenset()
     """The protocol features that a node must support to become a guardian of this job."""
 
+    strangers: tuple[NodeId, ...] = ()
+    """The latest nodes that have sent rows of a different job with the same id."""
+
     keeps_blobs: bool = False
     """Whether this replica has started to fetch and pin the job's blobs."""
     missing: dict[Cid, None] = field(default_factory=dict)
@@ -67,6 +70,8 @@ class ReplicatedJob:
     kept: dict[Cid, None] = field(default_factory=dict)
     fetch_at: Instant | None = None
     """Time at which failed blob fetches are retried, or None if no retry is scheduled."""
+    fetch_retries: int = 0
+    """Number of times that fetches were retried. Each retry turns to the next guardian."""
 
     checkpoints: dict[int, CheckpointAvailable] = field(default_factory=dict)
     """Each shard's newest completely fetched checkpoint, kept in case this node takes over."""
@@ -87,6 +92,27 @@ class ReplicatedJob:
         times = (self.raft.next_deadline(), look_at, self.accept_by, self.fetch_at, self.lapses_at)
         return min(at for at in times if at is not None)
 
+    def holders(self) -> tuple[NodeId, ...]:
+        """Return the members that are known to hold the job and its files, leader first."""
+        raft = self.raft
+        state = raft.hard_state
+        has_job = raft.has_blobs or raft.is_job_ended
+        absent = {node for node in state.absent or () if node != raft.me or not has_job}
+        holders = (node for node in state.members if node not in absent)
+        return tuple(sorted(holders, key=lambda node: (node != state.voice, node)))
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether the membership is committed and every member holds the job, as far as known."""
+        raft = self.raft
+        state = raft.hard_state
+        if len(self.holders()) < len(state.members):
+            return False
+        if raft.is_leader:
+            return raft.is_membership_committed
+        # A follower and its leader are a quorum of three members.
+        return not state.before and (raft.is_committed or len(state.members) <= 3)
+
     # --- files of the job -----------------------------------------------------------------------
 
     @property
@@ -104,11 +130,17 @@ class ReplicatedJob:
         return self.fetch(me)
 
     def fetch(self, me: NodeId) -> list[Effect]:
-        """Request the next group of missing blobs from the leader, unless fetches are in flight."""
+        """Request the next group of missing blobs, unless fetches are in flight.
+
+        They come from the leader or, after a failure, from each guardian in turn. If the leader is
+        lost, this node may be the only one with the newest rows, and needs the blobs to be elected.
+        """
+        self.fetch_retries += self.fetch_at is not None
         self.fetch_at = None
         if self.fetching:
             return []
-        source = self.raft.hard_state.voice or me
+        sources = list(dict.fromkeys((self.raft.hard_state.voice or me, *self.raft.others)))
+        source = sources[self.fetch_retries % len(sources)]
         cids = list(self.missing)[:FETCHES_MAX]
         for cid in cids:
             del self.missing[cid]

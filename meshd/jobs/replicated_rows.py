@@ -30,7 +30,7 @@ from meshd.replication.state import END_KEY
 from protocols.appended import shortened
 from protocols.bounds import ROW_BYTES_MAX, Nanoseconds, Node_
 from protocols.errors import UNREADABLE
-from protocols.guard import Term
+from protocols.guard import Incarnation, Row, Term
 from protocols.types import JobId, NodeId
 
 JOB_KEY = "job/"
@@ -51,6 +51,9 @@ SINK_KEY = "sink/"
 Only the results that were delivered to the latest sink are valid.
 """
 
+FOUNDERS_KEY = "founders"
+"""Key of the row that has the incarnation of each guardian that was a member from the start."""
+
 TERM_BITS = 20
 """Number of low bits of a lease epoch that count offers. The higher bits hold the Raft term.
 
@@ -68,6 +71,8 @@ class JobEnd(msgspec.Struct, frozen=True, array_like=True):
 
 
 job_ends: msgspec.msgpack.Decoder[JobEnd] = msgspec.msgpack.Decoder(JobEnd)
+
+_founders = msgspec.msgpack.Decoder(dict[Node_, Incarnation])
 
 # --- written by the leader ------------------------------------------------------------------------
 
@@ -109,6 +114,11 @@ def result_rows(job: ActiveJob, shards: Mapping[int, ShardRow]) -> dict[str, byt
 def sink_row(job: ActiveJob, sink: NodeId) -> dict[str, bytes]:
     """Return the replicated row that makes `sink` the job's next sink."""
     return {f"{SINK_KEY}{len(job.row.sinks) + 1}": sink.encode()}
+
+
+def founders_row(incarnations: Mapping[NodeId, Incarnation]) -> dict[str, bytes]:
+    """Return the replicated row with the incarnations of a job's first guardians, if any."""
+    return {FOUNDERS_KEY: msgspec.msgpack.encode(incarnations)} if incarnations else {}
 
 
 def end_row(row: JobRow) -> dict[str, bytes]:
@@ -177,6 +187,8 @@ class RecordCheck:
                 raise ValueError("the row is not a failed shard of this job")
         elif _SINK.fullmatch(key):
             msgspec.convert(value.decode(), Node_)
+        elif key == FOUNDERS_KEY:
+            _founders.decode(value)
         elif key == END_KEY:
             if job_ends.decode(value).status is JobStatus.RUNNING:
                 raise ValueError("a job cannot end as running")
@@ -242,6 +254,26 @@ def sinks_of(rows: Mapping[str, bytes]) -> dict[int, NodeId]:
     """Return the job's replacement sinks by their number, in ascending order."""
     numbers = [int(key[len(SINK_KEY) :]) for key in rows if key.startswith(SINK_KEY)]
     return {number: NodeId(rows[f"{SINK_KEY}{number}"].decode()) for number in sorted(numbers)}
+
+
+def founders_of(rows: Mapping[str, bytes]) -> dict[NodeId, Incarnation]:
+    """Return the incarnation that each of a job's first guardians had before the job existed."""
+    return _founders.decode(rows[FOUNDERS_KEY]) if FOUNDERS_KEY in rows else {}
+
+
+def is_other_submission(rows: Mapping[str, bytes], new: Iterable[Row]) -> bool:
+    """Return whether `new` defines a job that was submitted elsewhere than the job in `rows`.
+
+    It returns False if either definition is missing, or takes more than one row.
+    """
+    held = rows.get(f"{JOB_KEY}0")
+    other = next((row.value for row in new if row.key == f"{JOB_KEY}0"), held)
+    if held is None or other is None or held == other:
+        return False
+    try:
+        return job_rows.decode(held).home != job_rows.decode(other).home
+    except UNREADABLE:
+        return False
 
 
 def end_of(row: JobRow, rows: Mapping[str, bytes]) -> JobRow:

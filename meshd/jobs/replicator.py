@@ -10,7 +10,7 @@ The coordinator learns of leadership changes and committed rows by polling for `
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
 from typing import TypeAlias
 
@@ -27,10 +27,17 @@ from meshd.core import (
 )
 from meshd.core.refusals import refusal
 from meshd.core.revision import REVISION
+from meshd.jobs.acceptance import Durability
+from meshd.jobs.identity import WITHDRAWN
+from meshd.jobs.incarnation import GuardianMemory
 from meshd.jobs.job import ActiveJob
 from meshd.jobs.replica import ReplicatedJob
 from meshd.jobs.replicated_rows import (
     RecordCheck,
+    founders_of,
+    founders_row,
+    is_other_submission,
+    job_ends,
     job_row_from,
     job_to_rows,
     results_in,
@@ -45,20 +52,27 @@ from meshd.placement.replicas import choose_replicas
 from meshd.replication.leader import LEADER_HEARTBEAT_NS
 from meshd.replication.raft import HEAD_KEY, RaftNode
 from meshd.replication.reconfiguration import LOOK_NS
-from meshd.replication.state import RaftOutput, fits_messages, hard_states
+from meshd.replication.state import END_KEY, RaftOutput, fits_messages, hard_states
 from meshd.routing.router import Router
 from protocols.bounds import GUARDIANS_MAX, PARTS_MAX, SHARDS_MAX, SPLIT_PARTS_MAX
 from protocols.errors import ProtocolError
-from protocols.features import features_of
+from protocols.features import V4, features_of
 from protocols.forward import PacketIds
 from protocols.guard import (
     AppendReply,
     AppendRows,
     CheckpointAvailable,
     GuardMessage,
+    Incarnation,
+    JobExists,
+    MemberRemoved,
     Members,
+    RaftMessage,
+    RequestVote,
     Term,
+    VoteReply,
 )
+from protocols.jobspec import JobSpec
 from protocols.priority import Priority
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId
 
@@ -136,17 +150,34 @@ class QuorumLost:
     job: JobId
 
 
+@dataclass(frozen=True, slots=True)
+class IdTaken:
+    """Event: a guardian holds a different job with a new job's id, so the new job is refused."""
+
+    job: JobId
+
+
 ReplicationEvent: TypeAlias = (
-    ReplicationReady | RowsCommitted | BecameLeader | LostLeadership | QuorumLost
+    ReplicationReady | RowsCommitted | BecameLeader | LostLeadership | QuorumLost | IdTaken
 )
 
 
 class JobReplicator:
-    """Runs this node's Raft member for every job that it replicates, as leader or follower."""
+    """Runs this node's Raft member for every job that it replicates, as leader or follower.
+
+    Args:
+        coordinated: Returns the job with a given id that this node coordinates, or None.
+    """
 
     def __init__(
-        self, me: NodeId, router: Router, loads: LoadTable, revision: int = REVISION
+        self,
+        me: NodeId,
+        router: Router,
+        loads: LoadTable,
+        revision: int = REVISION,
+        coordinated: Callable[[JobId], ActiveJob | None] = lambda job: None,
     ) -> None:
+        self._coordinated = coordinated
         self._me = me
         self._revision = revision
         self._router = router
@@ -160,6 +191,9 @@ class JobReplicator:
         self._events: list[ReplicationEvent] = []
         self._answers_until: dict[NodeId, Instant] = {}
         """The time until which each follower is presumed alive, based on its latest reply."""
+        self._incarnations: dict[NodeId, Incarnation | None] = {}
+        """The incarnation in each follower's latest reply."""
+        self._memory = GuardianMemory(0)
 
     # --- queries --------------------------------------------------------------------------------
 
@@ -185,13 +219,31 @@ class JobReplicator:
         sinks = sinks_of(replica.raft.pending_rows) if replica else ()
         return any(number > len(job.row.sinks) for number in sinks)
 
+    def is_withdrawing(self, job: JobId) -> bool:
+        """Return whether a strict submission has proposed to withdraw a job, with no commit yet."""
+        replica = self.replicas.get(job)
+        if replica is None or replica.raft.is_job_ended:
+            return False
+        end = replica.raft.pending_rows.get(END_KEY)
+        return end is not None and job_ends.decode(end).code == WITHDRAWN
+
     def members_of(self, job: JobId) -> tuple[NodeId, ...]:
-        """Return the members of a job's Raft group as far as this node knows, leader first."""
+        """Return the guardians that hold a job as far as this node knows, leader first."""
+        return self.replicas[job].holders() if job in self.replicas else ()
+
+    def durability(self, job: JobId, spec: JobSpec) -> Durability:
+        """Return how well a job that this node coordinates or replicates is protected."""
+        usual = min(REPLICAS, len({self._me, *self._router.members}))
+        wanted = spec.guardians or usual
         replica = self.replicas.get(job)
         if replica is None:
-            return ()
-        state = replica.raft.hard_state
-        return tuple(sorted(state.members, key=lambda node: (node != state.voice, node)))
+            return Durability(1, wanted)
+        return Durability(len(replica.holders()), wanted, replica.is_settled)
+
+    def runs_earlier_release(self, node: NodeId) -> bool:
+        """Return whether a node is known to run release 0.3.0 or earlier."""
+        member = self._router.members.get(node)
+        return member is not None and V4 not in member.presence.features
 
     def possible_leaders(self, job: JobId) -> Members:
         """Return the members and learners that a shard's holder may contact to find the leader.
@@ -255,12 +307,15 @@ class JobReplicator:
         replica = self._add(job.name)
         replica.membership.wanted = wanted
         replica.leads = True
-        replica.reported_rows = set(rows)
         replica.features = features
         replica.accept_by = None if accepted else now + ACCEPT_NS
         first = tuple(others[: wanted - 1])
         replica.is_seeded = at_once and all(self._answers_until.get(n, 0) > now for n in first)
-        output = replica.raft.bootstrap(rows, job.deadline, now, first * replica.is_seeded)
+        founders = first if replica.is_seeded else ()
+        heard = {node: self._incarnations[node] for node in founders}
+        rows |= founders_row({node: at for node, at in heard.items() if at is not None})
+        replica.reported_rows = set(rows)
+        output = replica.raft.bootstrap(rows, job.deadline, now, founders)
         pushed = list(dict.fromkeys(job.blobs))[:PUSHED_MAX]
         effects += [BlobPushed(cid, node) for node in replica.raft.others for cid in pushed]
         return [*effects, *self._after(job.name, replica, output, now)]
@@ -271,16 +326,21 @@ class JobReplicator:
         return self._after(job, replica, replica.raft.propose(rows, now), now)
 
     def replicate_checkpoint(self, checkpoint: CheckpointAvailable, now: Instant) -> list[Effect]:
-        """Tell a job's other guardians to fetch a shard's new checkpoint from this leader."""
+        """Tell a job's other guardians to fetch a shard's new checkpoint from this leader.
+
+        Earlier releases are not told if it depends on inputs, since they would use it with any.
+        """
         replica = self.replicas.get(checkpoint.job)
-        return (
-            [self._send(node, checkpoint, now) for node in replica.raft.others] if replica else []
-        )
+        nodes = replica.raft.others if replica else ()
+        if checkpoint.inputs is not None:
+            nodes = tuple(node for node in nodes if not self.runs_earlier_release(node))
+        return [self._send(node, checkpoint, now) for node in nodes]
 
     # --- events and timers ----------------------------------------------------------------------
 
     def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         """Rebuild the Raft members of all replicated jobs from the stored rows after a restart."""
+        self._memory = GuardianMemory(now)
         by_job: dict[JobId, dict[str, bytes]] = {}
         for key, value in rows:
             if key.startswith(GUARD_ROW):
@@ -297,7 +357,7 @@ class JobReplicator:
         return effects
 
     def on_message(self, arrived: PayloadArrived, now: Instant) -> list[Effect]:
-        """Handle a message on the guardian port. An append for an unknown job creates a replica."""
+        """Handle a message on the guardian port."""
         source = arrived.source
         try:
             message = protocols.GUARD.decode(arrived.payload)
@@ -309,17 +369,30 @@ class JobReplicator:
             return [refusal(source, bad_id)]
         if isinstance(message, CheckpointAvailable):
             return self._on_checkpoint(source, message)
+        if isinstance(message, JobExists):
+            return self._on_job_exists(source, message, now)
+        if self._is_about_other_job(source, message):
+            return self._turn_away(source, message, now)
+        return self._on_raft_message(source, message, now)
+
+    def _on_raft_message(self, source: NodeId, message: RaftMessage, now: Instant) -> list[Effect]:
+        """Pass a message to a job's Raft member, which an append or a vote request may create."""
+        name = message.job
+        is_vouched = isinstance(message, RequestVote) and self._memory.proves_absence(message)
         effects: list[Effect] = []
         if is_new := name not in self.replicas:
             effects = self._make_room()
             is_full = len(self.replicas) >= REPLICATED_JOBS_MAX
-            if not isinstance(message, AppendRows) or is_full:
+            if not (isinstance(message, AppendRows) or is_vouched) or is_full:
                 return effects
             self._add(name)
         replica = self.replicas[name]
+        if is_vouched and isinstance(message, RequestVote):
+            replica.raft.vouch(message.ends_at or now)
         output = replica.raft.on_message(source, message, now)
         if isinstance(message, AppendReply) and source in replica.raft.others:
             self._answers_until[source] = now + LEADER_HEARTBEAT_NS
+            self._incarnations[source] = message.incarnation
         if output.refused:
             key, why = min(output.refused.items())
             reason = f"row {key!r} of job {name} cannot be read: {why}"
@@ -332,6 +405,50 @@ class JobReplicator:
             del self._alone[name]
             self._events.append(LostLeadership(name))
         return [*effects, *self._after(name, replica, output, now)]
+
+    def _is_about_other_job(self, source: NodeId, message: RaftMessage) -> bool:
+        """Return whether a message is from the Raft group of a different job with the same id.
+
+        Ids can collide where they are not identities: in a mesh with earlier releases, and among
+        their stored jobs. The deadline, in nanoseconds, tells such jobs apart.
+        """
+        replica = self.replicas.get(message.job)
+        ends_at = None if isinstance(message, AppendReply | VoteReply) else message.ends_at
+        if replica is None:
+            job = self._coordinated(message.job)
+            return job is not None and ends_at not in (None, job.deadline)
+        if ends_at is None:
+            return source in replica.strangers
+        if replica.raft.hard_state.ends_at not in (0, ends_at):
+            return True
+        rows = message.rows if isinstance(message, AppendRows) and not message.base else ()
+        return is_other_submission(replica.raft.rows, rows)
+
+    def _turn_away(self, source: NodeId, message: RaftMessage, now: Instant) -> list[Effect]:
+        """Refuse to guard a job whose id is taken here. Its leader then invites another node."""
+        if not isinstance(message, AppendRows):
+            return []
+        replica = self.replicas.get(message.job)
+        if replica is not None and source not in replica.strangers:
+            replica.strangers = (*replica.strangers, source)[-GUARDIANS_MAX:]
+        if self.runs_earlier_release(source):
+            return []
+        return [self._send(source, JobExists(message.job, message.ends_at), now)]
+
+    def _on_job_exists(self, source: NodeId, reply: JobExists, now: Instant) -> list[Effect]:
+        """Dissolve the Raft group of a job whose id is taken, unless the job has been accepted."""
+        replica = self.live.get(reply.job)
+        if replica is None or replica.accept_by is None or source not in replica.raft.others:
+            return []
+        state = replica.raft.hard_state
+        if reply.ends_at != state.ends_at:
+            return []
+        removed = MemberRemoved(reply.job, *state.held, state.ends_at)
+        others = (node for node in replica.raft.others if node != source)
+        sent = [self._send(node, removed, now) for node in others]
+        del self.live[reply.job]
+        self._events.append(IdTaken(reply.job))
+        return [*self._forget(reply.job), *replica.release_blobs(), *sent]
 
     def _on_checkpoint(self, source: NodeId, checkpoint: CheckpointAvailable) -> list[Effect]:
         """Fetch a checkpoint, unless this node has been removed from the job's group meanwhile."""
@@ -426,7 +543,25 @@ class JobReplicator:
         rows: list[Effect] = [
             Persist(f"{GUARD_ROW}{name}/{key}", value) for key, value in output.rows.items()
         ]
-        return rows + [self._send(node, message, now) for node, message in output.messages]
+        messages = ((node, self._identified(node, message)) for node, message in output.messages)
+        return rows + [self._send(node, message, now) for node, message in messages]
+
+    def _identified(self, node: NodeId, message: RaftMessage) -> RaftMessage:
+        """Add the job's deadline and the incarnations to a message, if `node` can use them."""
+        if self.runs_earlier_release(node):
+            return message
+        raft = self.replicas[message.job].raft
+        ends_at = raft.hard_state.ends_at
+        match message:
+            case AppendReply():
+                return msgspec.structs.replace(message, incarnation=self._memory.incarnation)
+            case RequestVote():
+                incarnation = founders_of(raft.rows).get(node)
+                return msgspec.structs.replace(message, ends_at=ends_at, incarnation=incarnation)
+            case MemberRemoved():
+                return msgspec.structs.replace(message, ends_at=ends_at)
+            case _:
+                return message
 
     def _send(self, node: NodeId, message: GuardMessage, now: Instant) -> Effect:
         return PayloadOffered(
@@ -527,4 +662,5 @@ class JobReplicator:
 
     def _forget(self, name: JobId) -> list[Effect]:
         raft = self.replicas.pop(name).raft
+        self._memory.on_evicted(name)
         return [Persist(f"{GUARD_ROW}{name}/{key}", None) for key in (HEAD_KEY, *raft.rows)]

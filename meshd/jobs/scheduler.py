@@ -30,6 +30,7 @@ from meshd.core import (
     PayloadOffered,
     Persist,
     ReplicaLoadChanged,
+    ReportJob,
     RosterLoaded,
     ShardCheckpointed,
     ShardFinished,
@@ -43,10 +44,12 @@ from meshd.core import (
 from meshd.core.refusals import refusal
 from meshd.core.revision import REVISION
 from meshd.intake.functions import UserFunction
+from meshd.jobs.acceptance import Durability
 from meshd.jobs.attempts import attempt_ids, first_id
 from meshd.jobs.batches import accepts_batches
 from meshd.jobs.child_host import ChildHost
 from meshd.jobs.coordinator import JobCoordinator
+from meshd.jobs.identity import JOB_EXISTS, identities_among, identity_of, is_void, meant_by_id
 from meshd.jobs.job import ActiveJob
 from meshd.jobs.receipts import ReceiptSigner
 from meshd.jobs.replica import ReplicatedJob
@@ -63,6 +66,7 @@ from meshd.placement.sunlight import supply_of
 from meshd.routing.router import Router
 from meshd.trust.trust import Trust
 from meshd.zones.directory import ZoneDirectory
+from protocols.certificate import Revocations
 from protocols.children import CHILD_PORT, ChildReport
 from protocols.errors import ProtocolError
 from protocols.job import (
@@ -125,11 +129,21 @@ class Scheduler:
     ) -> None:
         me = self._me = receipts.me
         self._receipts = receipts
+        self._router = router
+        self._trust = trust
         self._health = router.local_health
         self.loads = LoadTable(me, router, policy.kinds)
-        self.replicator = JobReplicator(me, router, self.loads, revision)
+        self.replicator = JobReplicator(me, router, self.loads, revision, self._coordinated)
         self.coordinator = JobCoordinator(
-            me, router, self.loads, rng, self.replicator, revision, zones, placement
+            me,
+            router,
+            self.loads,
+            rng,
+            self.replicator,
+            revision,
+            zones,
+            placement,
+            self._is_revoked,
         )
         supply = supply_of(policy.craft, policy.slots, me, router)
         self.runner = ShardRunner(
@@ -204,6 +218,47 @@ class Scheduler:
         views = map(self.find, reversed(list(attempt_ids(job))))
         return next((view for view in views if view is not None), None)
 
+    def named(self, job: JobId) -> list[JobView]:
+        """Return the latest attempts at the jobs that an id or an identity can mean here.
+
+        There are several only if the id is ambiguous, as `identity.meant_by_id` explains.
+        """
+        views = map(self.latest_attempt, self._identities(job))
+        return meant_by_id([view for view in views if view is not None], self._me)
+
+    def identity_for(self, job: JobId, now: Instant) -> JobId:
+        """Return the identity under which to submit a job whose id a user has chosen.
+
+        While nodes of earlier releases take part, it is the bare id, because they would show an
+        identity to their users. Guardians then refuse a second job with that id.
+        """
+        present = (node for node in self._router.members if node not in self._router.suspects)
+        is_mixed = any(map(self.replicator.runs_earlier_release, present))
+        return job if is_mixed and self.find(job) is None else identity_of(job, self._me, now)
+
+    def durability(self, job: JobId) -> Durability | None:
+        """Return how well a job is protected against lost disks, or None if it is unknown here."""
+        known = self._coordinated(job) or self.replicator.find(job)
+        return None if known is None else self.replicator.durability(job, known.row.spec)
+
+    def _identities(self, job: JobId) -> list[JobId]:
+        """Return an id, and each of its identities of which this node has any record."""
+        return [job, *identities_among(job, (*self.coordinator.names(), *self.replicator.replicas))]
+
+    def _is_taken(self, job: JobId) -> bool:
+        """Return whether a job with this id exists, even if this node has ceased to guard it."""
+        for name in self._identities(job):
+            view = self.latest_attempt(name)
+            if self.replicator.is_replicated(name) if view is None else not is_void(view):
+                return True
+        return False
+
+    def _coordinated(self, job: JobId) -> ActiveJob | None:
+        return self.coordinator.store.jobs.get(job)
+
+    def _is_revoked(self, node: NodeId) -> bool:
+        return self._trust.distrust_reason(node) == "certificate-revoked"
+
     def _has_ended(self, job: JobId) -> bool | None:
         """Return whether the latest attempt at a job has ended, or None if the job is unknown."""
         view = self.find(job)
@@ -239,6 +294,11 @@ class Scheduler:
         match event:
             case Draining() | DrainChanged() | OutagesChanged() | ReplicaLoadChanged():
                 return self._on_capacity_changed(event, now)
+            case StatementAccepted(body=Revocations()):
+                return [
+                    *runner.drop_revoked(self._is_revoked, now),
+                    *coordinator.on_revocation(now),
+                ]
             case StatementAccepted() | RosterLoaded():
                 self._learn(event)
                 return []
@@ -290,7 +350,9 @@ class Scheduler:
         self, event: JobSubmitted | JobRetried | JobCancelled | JobForgotten, now: Instant
     ) -> list[Effect]:
         match event:
-            case JobSubmitted():
+            case JobSubmitted(job=job, given_id=given):
+                if given and self._is_taken(given):
+                    return [ReportJob(job, "refused", code=JOB_EXISTS)]
                 return self.coordinator.submit(event, now)
             case JobRetried(job=job):
                 view = self.find(job)

@@ -56,6 +56,7 @@ from protocols.job import (
     Probe,
     Release,
     Renew,
+    inputs_digest,
 )
 from protocols.platforms import best_platform
 from protocols.receipt import BATCH_SHARDS_MAX, WorkReceipt
@@ -284,6 +285,12 @@ class ShardRunner:
                 effects += self._drop(lease, now)
         return [*effects, *self._renew(now)] if shards and verdict == "gone" else effects
 
+    def drop_revoked(self, is_revoked: Callable[[NodeId], bool], now: Instant) -> list[Effect]:
+        """Stop and discard the shards whose coordinator's certificate has been revoked."""
+        leases = [lease for lease, shard in self.held.items() if is_revoked(shard.scheduler)]
+        effects = [effect for lease in leases for effect in self._drop(lease, now)]
+        return [*effects, *self._start(now)] if leases else []
+
     def on_new_leader(
         self, source: NodeId, message: NotLeader | Adopt, now: Instant
     ) -> list[Effect]:
@@ -361,7 +368,8 @@ class ShardRunner:
             return [BlobUnwanted(event.state)]
         shard = self.held[lease]
         ran_ns = shard.offer.ran_ns + now - shard.since
-        saved = (*shard.saved, CheckpointSaved(*lease, event.state, ran_ns))
+        inputs = inputs_digest(shard.offer.inputs) if shard.offer.inputs else None
+        saved = (*shard.saved, CheckpointSaved(*lease, event.state, ran_ns, inputs))
         shard.saved = saved[-SAVED_MAX:]
         old = saved[:-SAVED_MAX]
         sent = self._messenger.send(shard.scheduler, saved[-1], now)

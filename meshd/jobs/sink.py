@@ -9,6 +9,7 @@ import msgspec
 from meshd.core import BlobUnwanted, BlobWanted, Effect, Note, Persist, ReportJob
 from meshd.core.revision import REVISION
 from meshd.jobs.attempts import attempt_ids
+from meshd.jobs.identity import IDENTITY_MARK, identities_among, stem_of
 from meshd.jobs.states import RESULT_ROW, ResultRow, result_rows
 from meshd.placement.messenger import JobMessenger
 from protocols.appended import shortened
@@ -60,6 +61,8 @@ class Sink:
         self._messenger = JobMessenger(me, "s", pace)
         self.rows: dict[tuple[JobId, int], ResultRow] = {}
         self.by_job: dict[JobId, dict[int, ResultRow]] = {}
+        self._by_stem: dict[str, set[JobId]] = {}
+        """The jobs in `by_job` that have an identity, by the part of it before the mark."""
         self.expected: dict[tuple[JobId, int], tuple[NodeId, ResultReady]] = {}
         """The results being fetched, by (job, shard), each with its coordinator and
         announcement.
@@ -76,6 +79,16 @@ class Sink:
         """Return the results of all attempts at a job by shard. A later attempt's result wins."""
         attempts = (self.by_job.get(name, {}) for name in attempt_ids(job))
         return {shard: row for rows in attempts for shard, row in rows.items()}
+
+    def origins(self, job: JobId) -> dict[JobId, NodeId]:
+        """Return the origin of each job with the id `job` that has results here, by identity."""
+        names = (job, *identities_among(job, self._by_stem.get(stem_of(job), ())))
+        rows = {name: next(iter(self._first_results(name).values()), None) for name in names}
+        return {name: row.scheduler for name, row in rows.items() if row is not None}
+
+    def _first_results(self, job: JobId) -> dict[int, ResultRow]:
+        """Return the results of the first attempt at a job that has any."""
+        return next((self.by_job[name] for name in attempt_ids(job) if name in self.by_job), {})
 
     def result(self, job: JobId, shard: int) -> Cid | None:
         """Return the CID of a shard's stored result, or None if this sink does not have it."""
@@ -122,6 +135,11 @@ class Sink:
     def forget(self, job: JobId) -> list[Effect]:
         """Delete all results of a job, and cancel the fetches of those that have not arrived."""
         effects: list[Effect] = []
+        stem, mark, _ = job.partition(IDENTITY_MARK)
+        if mark and job in self.by_job:
+            self._by_stem[stem].remove(job)
+            if not self._by_stem[stem]:
+                del self._by_stem[stem]
         for key in [(job, shard) for shard in self.by_job.pop(job, ())]:
             effects.append(Persist(f"{RESULT_ROW}{job}/{key[1]}", None))
             effects += map(BlobUnwanted, self.rows.pop(key).cids)
@@ -197,6 +215,9 @@ class Sink:
 
     def _add(self, job: JobId, shard: int, row: ResultRow) -> None:
         self.rows[job, shard] = self.by_job.setdefault(job, {})[shard] = row
+        stem, mark, _ = job.partition(IDENTITY_MARK)
+        if mark:
+            self._by_stem.setdefault(stem, set()).add(job)
 
     def _stored(
         self, scheduler: NodeId, ready: ResultReady, row: ResultRow, now: Instant

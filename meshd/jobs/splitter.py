@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from meshd.core import Effect, ReportJob
 from meshd.jobs.child_messenger import ChildMessenger
+from meshd.jobs.identity import untagged
 from meshd.jobs.job import ActiveJob
 from meshd.jobs.leases import Leases
 from meshd.jobs.replicated_rows import result_rows
@@ -183,7 +184,7 @@ class Splitter:
                 row = job.shards[shard]
                 epochs[shard] = row.epoch + 1
                 job.put(shard, row.to(Phase.OFFERED, epoch=row.epoch + 1, holder=host))
-        name = JobId(f"{job.name[:23]}{CHILD_MARK}{self._rng.getrandbits(64):016x}")
+        name = JobId(f"{untagged(job.name)[:23]}{CHILD_MARK}{self._rng.getrandbits(64):016x}")
         poll_at = now + POLL_NS * self._pace
         split.children[name] = ChildJob(name, host, shards, epochs, now, poll_at)
         return [self._messenger.send(host, StartChild(name, spec), now)]

@@ -19,7 +19,7 @@ from meshd.placement.estimates import claimed_ns
 from meshd.placement.messenger import PUSHED_MAX
 from protocols.bounds import WORK_NS_MAX
 from protocols.guard import Members
-from protocols.job import Input, Offer
+from protocols.job import Input, Offer, inputs_digest
 from protocols.jobspec import CPU, NO_OPTIONS, JobSpec, RunOptions, ShardSpec, StageSpec
 from protocols.types import SECOND, Duration, Instant, NodeId
 
@@ -175,6 +175,15 @@ def consumed_inputs(job: ActiveJob, number: int) -> tuple[Input, ...]:
     producers = job.spec_of(number).takes
     rows = [row for shard in producers if (row := job.result_of(shard)) is not None]
     return tuple(Input(row.output, row.holder) for row in rows if row.output and row.holder)
+
+
+def digest_of_inputs(job: ActiveJob, number: int) -> bytes | None:
+    """Return the digest of the inputs that a row would get now, or None if any is missing."""
+    if not has_inputs(job, job.shard_of(number)):
+        return None
+    cid = job.spec_of(number).input
+    own = () if cid is None else (Input(cid, job.sink),)
+    return inputs_digest((*own, *consumed_inputs(job, number)))
 
 
 def pushed(job: ActiveJob, number: int, node: NodeId) -> list[Effect]:

@@ -14,6 +14,7 @@ import msgspec
 
 from protocols.appended import LastFieldOptional
 from protocols.bounds import Job_, Nanoseconds, Node_, ShardIndex
+from protocols.guard import InputsDigest
 from protocols.job import OutFiles, ResultStored
 from protocols.jobspec import JobSpec, Kind
 from protocols.receipt import SignedReceipt, read_receipt
@@ -84,7 +85,7 @@ class JobStatus(StrEnum):
 class JobRow(LastFieldOptional, frozen=True):
     """The persistent record of a job, which survives a restart of its coordinator."""
 
-    optional_items = 2
+    optional_items = 3
 
     spec: JobSpec
     submitted_at: Nanoseconds
@@ -104,6 +105,8 @@ class JobRow(LastFieldOptional, frozen=True):
     """
     retry_of: Job_ | None = None
     """The id of the job's first attempt if this is a later one (see `attempts`), or None."""
+    long_id: Job_ | None = None
+    """The id that the user gave if the job's identity shortens it (see `identity`), or None."""
 
 
 class ShardRow(LastFieldOptional, frozen=True):
@@ -112,6 +115,8 @@ class ShardRow(LastFieldOptional, frozen=True):
     Every offer increments `epoch`, which acts as a fencing token: messages from earlier holders
     carry an older epoch and are rejected.
     """
+
+    optional_items = 2
 
     phase: Phase = Phase.WAITING
     epoch: Tally = 0
@@ -137,6 +142,8 @@ class ShardRow(LastFieldOptional, frozen=True):
     """Run time of the checkpoint that the current holder resumed from; 0 for a fresh start."""
     out_files: OutFiles | None = None
     """The other files that a finished run left in `out/`, or None if they are unknown or unused."""
+    saved_inputs: InputsDigest | None = None
+    """The inputs from which `saved` was made, or None if they are unknown or cannot change."""
 
     def to(self, phase: Phase, **changes: object) -> ShardRow:
         """Return a copy of the row in `phase`, with `changes` applied. The move must be legal."""
@@ -151,7 +158,9 @@ class ShardRow(LastFieldOptional, frozen=True):
     def delivered(self, stored: ResultStored) -> ShardRow:
         """Return a copy of the row that is marked as delivered, with the output the sink stored."""
         made = {"output": stored.output, "byte_hops": stored.byte_hops}
-        return self.to(Phase.DELIVERED, **made, sketch=None, saved=None, saved_ns=0)
+        return self.to(
+            Phase.DELIVERED, **made, sketch=None, saved=None, saved_ns=0, saved_inputs=None
+        )
 
 
 class ResultRow(LastFieldOptional, frozen=True):

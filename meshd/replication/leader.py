@@ -167,6 +167,7 @@ def split_append(
             before=state.before,
             ends_at=state.ends_at,
             rows=part,
+            absent=state.absent,
         )
         for number, part in enumerate(parts)
     ]

@@ -12,6 +12,7 @@ quorum (a majority of the members) has it on disk.
   has all of the job's rows and blobs.
 - Timeouts include the delay that the contact plan predicts, so a planned gap in connectivity does
   not trigger an election.
+- A member needs no rows to vote, but it must know the newest state that it ever acknowledged.
 
 The code is sans-I/O. Methods take the current time and return a `RaftOutput`, whose rows the caller
 must persist before it sends the messages. `reconfiguration` decides which nodes should be members.
@@ -31,7 +32,15 @@ from meshd.replication.leader import (
     LeaderState,
     split_append,
 )
-from meshd.replication.state import END_KEY, HardState, PartialState, RaftOutput, StateVersion
+from meshd.replication.state import (
+    END_KEY,
+    NO_STATE,
+    HardState,
+    PartialState,
+    RaftOutput,
+    StateVersion,
+)
+from protocols.appended import shortened
 from protocols.guard import (
     TERM_MAX,
     AppendReply,
@@ -241,6 +250,7 @@ class RaftNode:
             held=StateVersion(1, 0),
             members=(self.me, *others),
             ends_at=ends_at,
+            absent=others or None,
         )
         self.has_blobs = True
         self._leader = LeaderState()
@@ -261,6 +271,11 @@ class RaftNode:
             version = hard_state.held.version
             self._leader = LeaderState(version, changed=dict.fromkeys(rows, version))
             self._leader.set_followers(self.others, now)
+
+    def vouch(self, ends_at: Instant) -> None:
+        """Let a member without any record vote. The caller has proved that it never had one."""
+        if self.hard_state.acknowledged is None:
+            self.hard_state = replace(self.hard_state, dropped=NO_STATE, ends_at=ends_at)
 
     def propose(self, rows: dict[str, bytes], now: Instant) -> RaftOutput:
         """Propose rows for commitment. Only the leader may call this.
@@ -436,6 +451,8 @@ class RaftNode:
         if self._leader is None or source not in self._leader.followers:
             return
         self._leader.on_reply(source, reply, self.hard_state, now)
+        if not reply.held_version or reply.whole or END_KEY in self.rows:
+            self.hard_state = self.hard_state.with_absent(source, not reply.held_version)
         if self._commit():
             if END_KEY in self.rows:
                 self._persist(output)
@@ -478,6 +495,8 @@ class RaftNode:
         """
         state = self.hard_state
         version = StateVersion(append.term, append.version)
+        if version == state.held and append.absent != state.absent:
+            self.hard_state = state = replace(state, absent=append.absent)
         if version == state.held and append.settled > state.settled:
             self.hard_state = replace(state, settled=append.settled)
             if self.is_job_ended:
@@ -508,6 +527,8 @@ class RaftNode:
             members=append.members,
             before=append.before,
             ends_at=append.ends_at,
+            absent=append.absent,
+            dropped=state.dropped if state.dropped and state.dropped > version else None,
         )
         self._persist(output)
         return False
@@ -529,13 +550,18 @@ class RaftNode:
         self._election_at = now + self._election_timeout_ns(now)
 
     def _forget(self, output: RaftOutput) -> None:
-        """Delete the job's rows, but keep the term and vote in case this node rejoins the group."""
+        """Delete the job's rows, but keep what this node needs to vote.
+
+        A learner may have been promoted by a state that never reached it, and a quorum may need it.
+        """
         output.rows |= dict.fromkeys(self.rows)
         self.rows = {}
         self.has_blobs = False
         self._partial = PartialState()
         state = self.hard_state
-        self.hard_state = HardState(term=state.term, voice=state.voice, ends_at=state.ends_at)
+        self.hard_state = HardState(
+            term=state.term, voice=state.voice, ends_at=state.ends_at, dropped=state.acknowledged
+        )
         self._persist(output)
 
     # --- elections ------------------------------------------------------------------------------
@@ -587,7 +613,7 @@ class RaftNode:
         A node that lacks the job's blobs never gets past the PreVote. It asks anyway, because the
         replies may tell it that the job has ended.
         """
-        if not self.has_blobs:
+        if not self.has_blobs or self.hard_state.acknowledged != self.hard_state.held:
             return
         if candidacy.is_pre_vote:
             self._candidacy = candidacy = Candidacy(candidacy.term, is_pre_vote=False)
@@ -598,6 +624,7 @@ class RaftNode:
                 return
         self._candidacy = None
         self._leader = LeaderState(self.hard_state.held.version + 1)
+        self.hard_state = self.hard_state.with_absent(self.me, False)
         self._write(output, now)
         self._advance(output, now)
 
@@ -607,12 +634,13 @@ class RaftNode:
         """Grant a vote or pre-vote if the candidate is up to date and there is no live leader."""
         state = self.hard_state
         term = request.term
-        if state.held.version == 0:
-            return  # Without a state, this node cannot tell whether the candidate is up to date.
+        acknowledged = state.acknowledged
+        if acknowledged is None:
+            return  # This node cannot tell whether the candidate is up to date.
         if self.is_job_ended:
             output.messages += self._report_end(source, term)
             return
-        is_current = StateVersion(request.held_term, request.held_version) >= state.held
+        is_current = StateVersion(request.held_term, request.held_version) >= acknowledged
         if source not in state.voters and self.is_committed and not is_current:
             output.messages.append((source, MemberRemoved(self._job, *state.held)))
             return
@@ -653,4 +681,4 @@ class RaftNode:
         return [(node, part) for part in parts]
 
     def _persist(self, output: RaftOutput) -> None:
-        output.rows[HEAD_KEY] = msgspec.msgpack.encode(self.hard_state)
+        output.rows[HEAD_KEY] = msgspec.msgpack.encode(shortened(self.hard_state))

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
+from protocols.appended import LastFieldOptional
 from protocols.bounds import PARTS_MAX, ROW_BYTES_MAX
 from protocols.guard import Members, RaftMessage, Row, Term, Version
 from protocols.types import Instant, NodeId
@@ -39,8 +40,10 @@ NO_STATE = StateVersion()
 """The version held by a node that has not stored any state yet."""
 
 
-class HardState(msgspec.Struct, frozen=True, array_like=True):
+class HardState(LastFieldOptional, frozen=True):
     """The Raft metadata that a member persists besides the rows: term, vote and membership."""
+
+    optional_items = 2
 
     term: Term = 0
     """The highest term that this node has seen. Messages from older terms are rejected."""
@@ -56,6 +59,31 @@ class HardState(msgspec.Struct, frozen=True, array_like=True):
     """The old members during joint consensus, whose majority is also required; else empty."""
     ends_at: Instant = 0
     """The deadline of the job that the group replicates."""
+    absent: Members | None = None
+    """The members that are not known to hold the job and its files, or None if all do."""
+    dropped: StateVersion | None = None
+    """The newest state that this node acknowledged and then deleted, or None if that is unknown.
+
+    It is `NO_STATE` if the node has proved that it never acknowledged any.
+    """
+
+    @property
+    def acknowledged(self) -> StateVersion | None:
+        """The newest state that this node has ever acknowledged, or None if it cannot know.
+
+        A node without any record cannot know, because its disk may have been wiped or restored.
+        """
+        if self.dropped is None:
+            return self.held if self.held.version else None
+        return max(self.held, self.dropped)
+
+    def with_absent(self, node: NodeId, is_absent: bool) -> HardState:
+        """Return this state with `node` added to the absent members, or removed from them."""
+        before = self.absent or ()
+        if is_absent == (node in before):
+            return self
+        absent = (n for n in self.members if (is_absent if n == node else n in before))
+        return msgspec.structs.replace(self, absent=tuple(absent) or None)
 
     def is_majority(self, nodes: Collection[NodeId]) -> bool:
         """Return whether `nodes` form a quorum.

@@ -50,10 +50,22 @@ WORK_CODES: dict[str, dict[str, tuple[str, str]]] = {
         ),
         "bad-job-id": ("The job id is malformed.", "Use 1 to 40 letters, digits and `. _ -`."),
         "job-exists": ("A different job already has this id.", "Choose another id."),
+        "withdrawn": (
+            "A strict submission did not reach the job's guardians in time. No shard has run.",
+            "Check `meshd nodes`, and submit the job again. Its id is free.",
+        ),
+        "outcome-unknown": (
+            "A strict submission could neither confirm nor withdraw the job, which may still run.",
+            "Submit the same job with the same id at the same node, which is safe.",
+        ),
+        "not-durable": (
+            "A strict submission repeats a running job that too few guardians hold.",
+            "Check `meshd nodes`. The job keeps running, and recruits guardians when it can.",
+        ),
         "unknown-job": ("This daemon has no such job.", "List the jobs with `meshd job ls`."),
         "ambiguous-job": (
-            "Several job ids start with this prefix.",
-            "Give more characters of the id.",
+            "Several job ids start with this prefix, or jobs of several nodes have this id.",
+            "Give more characters of the id, or one of the identities in the message.",
         ),
         "unknown-shard": (
             "The job has no shard with this index.",

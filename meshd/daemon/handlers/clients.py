@@ -16,6 +16,7 @@ from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.blobs import BlobsApi
 from meshd.daemon.handlers.jobs import JobsApi
 from meshd.daemon.security import read_capability
+from meshd.jobs.identity import given_id
 from meshd.jobs.ledger import Submitter
 from meshd.jobs.states import JobStatus, Phase
 from protocols import cid as cids
@@ -96,7 +97,7 @@ class ClientsApi:
         current_submitter.set(Submitter(caller.peer, capability.id if capability else ""))
         submitted = await self._jobs.submit(request)
         if capability is not None and not submitted.existing:
-            self._granted[JobId(submitted.job)] = capability.name
+            self._granted[JobId(submitted.identity)] = capability.name
         return _state(submitted)
 
     def _check(
@@ -130,14 +131,14 @@ class ClientsApi:
             view = scheduler.find(name)
             if view is None or view.row.status is not JobStatus.RUNNING:
                 del self._granted[name]
-            elif self._granted[name] == capability and name != job:
+            elif self._granted[name] == capability and given_id(view) != job:
                 count += len(view.rows) - view.count(Phase.DELIVERED)
         return count
 
     def _check_full_id(self, job: JobId) -> str:
         """Return `job` if it is the full id of a known job, else raise NotFound "unknown-job"."""
         scheduler = self._context.node.scheduler
-        if scheduler.find(job) is None and job not in scheduler.sink.view():
+        if not scheduler.named(job) and not scheduler.sink.origins(job):
             raise NotFound("unknown-job", f"this daemon has no job with the id {job}")
         return job
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Any
 
 from meshd.api.schema import FollowRequest, JsonObject
@@ -24,6 +25,7 @@ from meshd.core import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
+from meshd.daemon.handlers.job_lookup import visible_id
 from meshd.forwarding.neighbours import DUPLICATE
 from meshd.scene.schema import SceneEvent
 from meshd.sky.timescale import format_time
@@ -67,6 +69,7 @@ class EventLog:
         self._clock = context.clock
         self._driver = context.driver
         self._names = context.names
+        self._visible = partial(visible_id, context)
         self._rows: deque[tuple[Instant, bool, JsonObject | Notification]] = deque(maxlen=ROWS_MAX)
         """The recent events, each as its time, whether it belongs in `daemon.log`, and its row.
 
@@ -147,8 +150,7 @@ class EventLog:
         stamped = self._stamped
         match notification:
             case Note(code=code, fields=fields):
-                named = {k: name(v) if k in NODE_FIELDS else v for k, v in fields.items()}  # type: ignore[arg-type]
-                return stamped(code, **named)
+                return stamped(code, **{key: self._shown(key, fields[key]) for key in fields})
             case LinkUp(link=link, node=node, dialled=dialled, address=address):
                 self._remember(link, node)
                 return stamped("link-up", node=name(node), dialled=dialled, address=address)
@@ -179,9 +181,16 @@ class EventLog:
                 return stamped("elements", satellite=orbit.name, count_from=format_time(orbit.at))
             case ReportJob(job=job, what=what, shard=shard, node=node, code=code):
                 holder = name(node) if node else None
+                shown = self._visible(job)
                 return stamped(
-                    "job", job=job, what=what, shard=shard, node=holder, code=code or None
+                    "job", job=shown, what=what, shard=shard, node=holder, code=code or None
                 )
+
+    def _shown(self, key: str, value: str | float) -> str | float:
+        """Return a field of a note as users see it: a node by its name, and a job by its id."""
+        if key in NODE_FIELDS:
+            return self._names.name_of(NodeId(str(value)))
+        return self._visible(str(value)) if key == "job" else value
 
     def _letter(self, notification: LetterKept | LetterSettled | LetterArrived) -> JsonObject:
         match notification:

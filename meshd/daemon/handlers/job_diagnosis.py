@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from meshd.jobs.identity import given_id
 from meshd.jobs.states import JobStatus, JobView, Phase
 
 
@@ -31,7 +32,7 @@ def diagnose_job(view: JobView, gone: str = "") -> str:
     shards = "1 shard" if len(waiting) == 1 else f"{len(waiting)} shards"
     if view.row.status is JobStatus.RUNNING:
         first = min(waiting[0], view.size - 1)
-        explain = f"meshd job explain {view.job} --shard {first}"
+        explain = f"meshd job explain {given_id(view)} --shard {first}"
         return f"{shards} cannot be placed now; `{explain}` says why"
     return f"{shards} had not been placed on any node when the job ended"
 

@@ -17,8 +17,9 @@ from meshd.api.job_schema import (
 )
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import read_spec
-from meshd.daemon.handlers.jobs import find_job
+from meshd.daemon.handlers.job_lookup import find_job, visible_id
 from meshd.jobs.gangs import gangs_of, grouped
+from meshd.jobs.identity import given_id
 from meshd.jobs.verification import sample_copies
 from meshd.placement.candidates import NEVER_NS, Candidate, CandidateTable, table_of
 from meshd.placement.constraints import PlacementConstraints
@@ -59,11 +60,13 @@ class PlacementApi:
         coordinator = context.node.scheduler.coordinator
         known = find_job(context, job)
         if not 0 <= shard < known.size:
-            raise NotFound("unknown-shard", f"{known.job} has shards 0 to {known.size - 1}")
+            raise NotFound("unknown-shard", f"{given_id(known)} has shards 0 to {known.size - 1}")
         view = coordinator.find(known.job)
         placement = coordinator.placement_of(known.job, shard)
         if view is None or placement is None:
-            message = f"this daemon has no record of how shard {shard} of {known.job} was placed"
+            message = (
+                f"this daemon has no record of how shard {shard} of {given_id(known)} was placed"
+            )
             raise NotFound("forgotten", message)
         placed_at, considered = placement
         spec = view.row.spec
@@ -72,7 +75,7 @@ class PlacementApi:
             JobId(""), spec, spec.work(own), (shard,), view.sink, own={shard: own}
         )
         return PlacementExplanation(
-            job=view.job,
+            job=visible_id(context, view.job),
             shard=shard,
             placed_at=format_time(placed_at),
             resumed_ms=view.shards[shard].row.resumed_ns / MILLISECOND,

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import math
 import re
 import secrets
 from base64 import b64encode
 from collections import Counter
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator
 from contextlib import suppress
 
 import msgspec
@@ -33,6 +34,13 @@ from meshd.api.schema import JsonObject
 from meshd.core import BlobStored, JobCancelled, JobRetried, JobSubmitted, ReportJob
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.driver import Notification
+from meshd.daemon.handlers.job_acceptance import (
+    ANSWER_S,
+    accept,
+    await_durable,
+    durability_warnings,
+    earlier_submission,
+)
 from meshd.daemon.handlers.job_admission import (
     admit,
     check_candidates,
@@ -42,17 +50,17 @@ from meshd.daemon.handlers.job_admission import (
     release_warnings,
 )
 from meshd.daemon.handlers.job_diagnosis import diagnose_job
+from meshd.daemon.handlers.job_lookup import find_job, find_results
 from meshd.daemon.handlers.job_start import check_retry_start, check_start
 from meshd.daemon.handlers.power import receipt_of
 from meshd.jobs.attempts import ATTEMPTS_MAX, RETRYABLE, attempt_number, first_id, next_attempt_id
+from meshd.jobs.identity import given_id, is_void
 from meshd.jobs.shard_runner import RunState
 from meshd.jobs.states import JobStatus, JobView, Phase, ResultRow, ShardView
 from meshd.sky.timescale import format_time
 from protocols.errors import InputError, MeshError, NotFound
+from protocols.jobspec import JobSpec
 from protocols.types import MILLISECOND, SECOND, JobId, NodeId
-
-ANSWER_S = 10.0
-"""Timeout for the node to accept a submitted job or to complete a cancellation."""
 
 INLINE_OUTPUT_BYTES_MAX = 2_048
 """Maximum size of a shard output that is included in a result response, besides its CID."""
@@ -68,36 +76,6 @@ Each batch needs one pass over the job's shards, which takes about a tenth of th
 
 _JOB_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,39}", re.ASCII)
 """Pattern of a valid job id: 1 to 40 letters, digits, ".", "_" or "-", starting alphanumeric."""
-
-
-def find_job(context: DaemonContext, name: str) -> JobView:
-    """Return the latest attempt at the job with the given id or unique id prefix.
-
-    Raises:
-        NotFound: "unknown-job" if no job matches.
-        InputError: "ambiguous-job" if the prefix matches several jobs.
-    """
-    scheduler = context.node.scheduler
-    view = scheduler.latest_attempt(JobId(name)) or scheduler.latest_attempt(
-        _match(context, name, scheduler.names())
-    )
-    assert view is not None
-    return view
-
-
-def _match(context: DaemonContext, name: str, known: Collection[JobId]) -> JobId:
-    """Return the one job among `known` whose id starts with `name`. Attempts count as their job."""
-
-    def first(job: JobId) -> JobId:
-        view = context.node.scheduler.find(job) if "~" in job else None
-        return first_id(view) if view else JobId(job.partition("~")[0])
-
-    matches = sorted({first(job) for job in known if name and job.startswith(name)})
-    if len(matches) > 1:
-        raise InputError("ambiguous-job", f"{name!r} matches {len(matches)} jobs; give a longer id")
-    if not matches:
-        raise NotFound("unknown-job", f"no job {name!r} here; `meshd job ls` lists them")
-    return matches[0]
 
 
 class JobsApi:
@@ -136,10 +114,10 @@ class JobsApi:
         is_unsigned = any(row.phase is Phase.DELIVERED and row.receipt is None for row in rows)
         if self._context.lattice is not None and is_unsigned and not view.row.copies:
             message = (
-                f"{first_id(view)} ran in child jobs, whose hosts check receipts but keep none"
+                f"{given_id(view)} ran in child jobs, whose hosts check receipts but keep none"
             )
             raise MeshError("no-receipts", f"{message}; `meshd job show` has the shards' run times")
-        return replace(receipt_of(view, self._names), job=first_id(view))
+        return replace(receipt_of(view, self._names), job=given_id(view))
 
     async def check(self, request: SubmitJobRequest) -> JobCheck:
         """Validate a job without submitting it, so that a client can fail before uploading blobs.
@@ -148,7 +126,7 @@ class JobsApi:
             MeshError: As `submit` does for an invalid job or one that no node can run.
         """
         spec = read_spec(self._context, request.spec)
-        if self._scheduler.find(JobId(request.id or "")) is None:
+        if self._is_free(request.id):
             check_candidates(self._context, spec)
             waits = await check_start(self._context, request.spec)
             return JobCheck(release_warnings(self._context, spec) + waits)
@@ -160,37 +138,58 @@ class JobsApi:
         Raises:
             InputError: "bad-job", "bad-job-id" or "blob-missing".
             MeshError: "no-candidates" if no node can run the job, "job-exists" if a different job
-                has this id, "book-full" if the daemon holds too many jobs, or as `check_start`.
+                has this id, "book-full" if the daemon holds too many jobs, or as `check_start`. A
+                strict submission may also fail as "withdrawn", "outcome-unknown" or "not-durable".
         """
         if request.id is not None and not _JOB_ID.fullmatch(request.id):
             message = f"{request.id!r} is not a valid job id: use 1 to 40 letters, digits and . _ -"
             raise InputError("bad-job-id", message)
-        job = JobId(request.id or secrets.token_hex(8))
-        is_new = self._scheduler.latest_attempt(job) is None
-        waits = await check_start(self._context, request.spec) if is_new else []
+        waits = await check_start(self._context, request.spec) if self._is_free(request.id) else []
         for data in request.blobs:  # these are flushed before the job's row is committed
             self._driver.post(BlobStored(self._context.blobs.hold(data), len(data)))
         spec = admit(self._context, request.spec)
         if len(request.input_names) not in (0, len(spec.shards)):
             raise InputError("bad-job", "input_names must have one name for each shard, or none")
-        known = self._scheduler.latest_attempt(job)
-        if known is not None:
-            if needs_one_accelerator(spec):
-                spec = replace(spec, accelerator=known.row.spec.accelerator)
-            if known.row.spec != spec:
-                raise MeshError(
-                    "job-exists", f"a different job has the id {job}; choose another id"
-                )
-            return SubmittedJob(**asdict(self._summary(known)), existing=True, warnings=[])
+        known = request.id and await earlier_submission(self._context, JobId(request.id), spec)
+        if known:
+            if request.strict_s is not None:
+                await await_durable(self._context, known, request.strict_s)
+            return self._submitted(self._find(known.job), [], existing=True)
         nodes = check_candidates(self._context, spec)
         if needs_one_accelerator(spec):
             spec = replace(spec, accelerator=common_accelerator(self._context, spec, nodes))
-        data = msgspec.msgpack.encode(spec)
-        self._context.check_store(len(data))
-        await self._accept(job, JobSubmitted(job, data, tuple(request.input_names) or UNSET))
+        event = self._submission(request, spec)
+        self._context.check_store(len(event.spec))
+        await accept(self._context, event.job, request.id or event.job, event, request.strict_s)
         warnings = release_warnings(self._context, spec) + waits
-        summary = self._summary(self._find(job))
-        return SubmittedJob(**asdict(summary), existing=False, warnings=warnings)
+        return self._submitted(self._find(event.job), warnings, existing=False)
+
+    def _is_free(self, job: str | None) -> bool:
+        """Return whether submitting a job with this id would start a new one."""
+        return job is None or all(map(is_void, self._scheduler.named(JobId(job))))
+
+    def _submission(self, request: SubmitJobRequest, spec: JobSpec) -> JobSubmitted:
+        """Return the event that starts a new job, with the job's identity."""
+        job = JobId(request.id or secrets.token_hex(8))
+        strict_ns = math.ceil((request.strict_s or 0) * SECOND * self._context.node.router.pace)
+        return JobSubmitted(
+            job=self._scheduler.identity_for(job, self._context.clock.now()) if request.id else job,
+            spec=msgspec.msgpack.encode(spec),
+            input_names=tuple(request.input_names) or UNSET,
+            given_id=job if request.id else UNSET,
+            strict_ns=strict_ns or UNSET,
+        )
+
+    def _submitted(self, view: JobView, warnings: list[str], *, existing: bool) -> SubmittedJob:
+        durability = self._scheduler.replicator.durability(view.job, view.row.spec)
+        return SubmittedJob(
+            **asdict(self._summary(view)),
+            existing=existing,
+            warnings=warnings + durability_warnings(view, durability),
+            disks=durability.disks,
+            guardians_wanted=durability.wanted,
+            durable=durability.is_safe,
+        )
 
     async def retry(self, job: str) -> RetriedJob:
         """Run the shards of a failed or cancelled job that have no result, and return its summary.
@@ -201,7 +200,7 @@ class JobsApi:
                 "not-leading" if another node must retry it, or an error of `submit`.
         """
         view = self._find(job)
-        name = first_id(view)
+        name = given_id(view)
         spec = view.row.spec
         attempt = next_attempt_id(view)
         if view.row.status not in RETRYABLE:
@@ -216,7 +215,7 @@ class JobsApi:
             raise MeshError("not-leading", f"this node only guards {name}; retry it on {places}")
         check_candidates(self._context, spec)
         waits = await check_retry_start(self._context, view)
-        if self._find(name).job != view.job:
+        if self._find(first_id(view)).job != view.job:
             raise MeshError("not-retryable", f"another request has just retried {name}")
         self._context.check_store(len(msgspec.msgpack.encode(spec)))
         sizes = {cid: self._context.blobs.size(cid) for cid in spec.cids}
@@ -225,26 +224,10 @@ class JobsApi:
                 message = f"the files of {name} are no longer stored; submit it again with its id"
                 raise InputError("blob-missing", f"{message}, and then retry it")
             self._driver.post(BlobStored(cid, size))  # The node released it when the job ended.
-        await self._accept(attempt, JobRetried(view.job))
-        return RetriedJob(**asdict(self._summary(self._find(attempt))), warnings=waits)
-
-    async def _accept(self, job: JobId, event: JobSubmitted | JobRetried) -> None:
-        """Post an event that starts `job`, and wait until the node has accepted the job."""
-
-        def decides(notification: Notification) -> bool:
-            if not isinstance(notification, ReportJob) or notification.job != job:
-                return False
-            return notification.what in ("accepted", "refused")
-
-        with self._driver.subscribe(decides, job) as subscription, trio.CancelScope() as scope:
-            await self._driver.submit(event)
-            scope.deadline = trio.current_time() + ANSWER_S
-            report = await subscription.next()
-            assert isinstance(report, ReportJob)
-            if report.what == "refused":
-                raise MeshError(report.code, f"the job was refused: {report.code}")
-            return
-        raise MeshError("time-out", f"the job was not accepted within {ANSWER_S:g} s")
+        await accept(self._context, attempt, name, JobRetried(view.job))
+        view = self._find(attempt)
+        waits += durability_warnings(view, self._scheduler.replicator.durability(attempt, spec))
+        return RetriedJob(**asdict(self._summary(view)), warnings=waits)
 
     async def cancel(self, job: str) -> JobSummary:
         """Cancel a running job and return its summary.
@@ -254,11 +237,12 @@ class JobsApi:
                 coordinator.
         """
         view = self._find(job)
+        name = given_id(view)
         if view.row.status is not JobStatus.RUNNING:
-            raise MeshError("not-running", f"{view.job} has already ended: it {_ended(view)}")
+            raise MeshError("not-running", f"{name} has already ended: it {_ended(view)}")
         if self._scheduler.coordinator.find(view.job) is None:
             leader = self._names.name_of(self._scheduler.replicator.members_of(view.job)[0])
-            raise MeshError("not-leading", f"{leader} leads {view.job} now; cancel it there")
+            raise MeshError("not-leading", f"{leader} leads {name} now; cancel it there")
         await self._driver.submit(JobCancelled(view.job))
         await self._driver.wait_until(
             lambda: self._find(view.job).row.status is not JobStatus.RUNNING, ANSWER_S
@@ -273,20 +257,14 @@ class JobsApi:
             MeshError: "not-finished" or "job-failed" if outputs are missing, unless the request
                 asks for partial results.
         """
-        name = JobId(job)
-        view = self._scheduler.latest_attempt(name)
-        if view is None and not self._scheduler.sink.results_of(name):
-            known = {*self._scheduler.sink.by_job, *self._scheduler.names()}
-            name = _match(self._context, job, known)
-            view = self._scheduler.latest_attempt(name)
-        name = first_id(view) if view else name
+        identity, view = find_results(self._context, job)
+        name = given_id(view) if view else job
         if view is not None and view.sink != self._context.me:
             sink = self._names.name_of(view.sink)
             message = f"the results of {name} are delivered to {sink}; ask the daemon there"
-            raise NotFound("result-elsewhere", message)
-        outputs = self._scheduler.sink.results_of(name)
-        if view is None and not outputs:
-            raise NotFound("unknown-job", f"no job {job!r} here; give its whole id")
+            exact = "" if identity == name else f", where {identity} names this job alone"
+            raise NotFound("result-elsewhere", message + exact)
+        outputs = self._scheduler.sink.results_of(identity)
         total = view.results if view else next(iter(outputs.values())).shards
         if len(outputs) < total and request.partial == "no":
             if view is not None and view.row.status in (JobStatus.FAILED, JobStatus.CANCELLED):
@@ -363,10 +341,10 @@ class JobsApi:
 
     async def _run(self, accepted: SubmittedJob) -> AsyncIterator[JsonObject]:
         yield {"event": "accepted", **asdict(accepted)}
-        async for row in self._watch(JobId(accepted.job), steps=False):
+        async for row in self._watch(JobId(accepted.identity), steps=False):
             if row["event"] == "ended":
                 with suppress(MeshError):  # the client gets the error if it asks for the result
-                    row["outputs"] = self.result(accepted.job, ResultRequest(data="yes"))
+                    row["outputs"] = self.result(accepted.identity, ResultRequest(data="yes"))
                 yield row
 
     def logs(self, job: str, request: LogsRequest) -> AsyncIterator[JobLogLine]:
@@ -418,7 +396,8 @@ class JobsApi:
         # A job that is not replicated has this daemon as its only guardian.
         guardians = self._scheduler.replicator.members_of(view.job) or (self._context.me,)
         return JobSummary(
-            job=first_id(view),
+            job=given_id(view),
+            identity=first_id(view),
             name=row.spec.name,
             kind=row.spec.kind,
             status=row.status.value,

@@ -16,9 +16,9 @@ from meshd.api.schema.base import Request
 from meshd.core import ZonesWanted
 from meshd.daemon.context import DaemonContext
 from meshd.daemon.handlers.job_admission import read_spec
+from meshd.daemon.handlers.job_lookup import find_job
 from meshd.daemon.handlers.job_placement import PlacementApi
 from meshd.daemon.handlers.job_start import forecast_start, longest_shard, next_shard
-from meshd.daemon.handlers.jobs import find_job
 from meshd.jobs.states import JobStatus
 from meshd.routing.region import RegionQuery
 from meshd.routing.region_capacity import (

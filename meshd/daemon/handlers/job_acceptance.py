@@ -1,0 +1,138 @@
+"""Waits for the node to accept a job, and tells the submitter what the acceptance is worth."""
+
+from __future__ import annotations
+
+import trio
+from msgspec.structs import replace
+
+from meshd.core import JobRetried, JobSubmitted, ReportJob
+from meshd.daemon.context import DaemonContext
+from meshd.daemon.driver import Notification
+from meshd.daemon.handlers.job_admission import needs_one_accelerator
+from meshd.jobs.acceptance import Durability
+from meshd.jobs.identity import JOB_EXISTS, WITHDRAWN, given_id, is_void
+from meshd.jobs.states import JobStatus, JobView
+from protocols.errors import MeshError
+from protocols.jobspec import JobSpec
+from protocols.types import JobId
+
+ANSWER_S = 10.0
+"""Timeout for the node to accept a submitted job, or to commit a cancellation or a withdrawal."""
+
+
+async def accept(
+    context: DaemonContext,
+    job: JobId,
+    shown: str,
+    event: JobSubmitted | JobRetried,
+    strict_s: float | None = None,
+) -> None:
+    """Post an event that starts `job`, and wait until the node has accepted the job.
+
+    Args:
+        shown: The job's id, as the submitter knows it.
+        strict_s: The timeout of a strict submission, or None for an ordinary one.
+
+    Raises:
+        MeshError: The code with which the node refused the job. Without any answer it is
+            "time-out", or "outcome-unknown" for a strict submission.
+    """
+
+    def decides(notification: Notification) -> bool:
+        if not isinstance(notification, ReportJob) or notification.job != job:
+            return False
+        return notification.what in ("accepted", "refused")
+
+    with context.driver.subscribe(decides, job) as subscription:
+        await context.driver.submit(event)
+        with trio.move_on_after(ANSWER_S + (strict_s or 0)) as waiting:
+            report = await subscription.next()
+    if waiting.cancelled_caught and strict_s is not None:
+        raise _outcome_unknown(shown)
+    if waiting.cancelled_caught:
+        raise MeshError("time-out", f"the job was not accepted within {ANSWER_S:g} s")
+    assert isinstance(report, ReportJob)
+    if report.what == "refused":
+        raise MeshError(report.code, _refusal(context, job, shown, report.code))
+
+
+def _refusal(context: DaemonContext, job: JobId, shown: str, code: str) -> str:
+    """Explain why the node has refused a job."""
+    if code == JOB_EXISTS:
+        return f"another job has the id {shown}; choose another id"
+    durability = context.node.scheduler.durability(job)
+    if code != WITHDRAWN or durability is None:
+        return f"the job was refused: {code}"
+    return (
+        f"{shown} was withdrawn before any shard ran, because it did not reach enough of its "
+        f"{durability.wanted} guardians in time; see `meshd nodes`, and submit it again"
+    )
+
+
+def _outcome_unknown(shown: str) -> MeshError:
+    return MeshError(
+        "outcome-unknown",
+        f"{shown} did not reach its guardians in time, and its withdrawal could not be confirmed, "
+        f"so it may still run; submitting the same job here again with the id {shown} is safe",
+    )
+
+
+async def earlier_submission(context: DaemonContext, job: JobId, spec: JobSpec) -> JobView | None:
+    """Return the job that a submission repeats, or None if its id is free.
+
+    Raises:
+        MeshError: "job-exists" if a different job has the id, or "outcome-unknown" if an earlier
+            submission is still being withdrawn.
+    """
+    scheduler = context.node.scheduler
+
+    def is_decided() -> bool:
+        return not any(scheduler.replicator.is_withdrawing(v.job) for v in scheduler.named(job))
+
+    if not await context.driver.wait_until(is_decided, ANSWER_S):
+        raise _outcome_unknown(job)
+    known = [view for view in scheduler.named(job) if not is_void(view)]
+    for view in known:
+        chosen = view.row.spec.accelerator if needs_one_accelerator(spec) else spec.accelerator
+        if view.row.spec == replace(spec, accelerator=chosen):
+            return view
+    if known:
+        raise MeshError(JOB_EXISTS, f"a different job has the id {job}; choose another id")
+    return None
+
+
+async def await_durable(context: DaemonContext, view: JobView, within_s: float) -> None:
+    """Wait until a job that was submitted before is durable, or has ended.
+
+    Raises:
+        MeshError: "not-durable" after `within_s`. The job is not withdrawn, because its first
+            submitter may rely on it.
+    """
+    scheduler = context.node.scheduler
+
+    def is_over() -> bool:
+        durability = scheduler.durability(view.job)
+        known = scheduler.find(view.job)
+        if durability is None or known is None:
+            return False
+        return durability.is_safe or known.row.status is not JobStatus.RUNNING
+
+    if not await context.driver.wait_until(is_over, within_s):
+        message = f"{given_id(view)} was submitted before and keeps running, but too few guardians"
+        raise MeshError("not-durable", f"{message} hold it; see `meshd nodes`")
+
+
+def durability_warnings(view: JobView, durability: Durability) -> list[str]:
+    """Return a warning if a running job would not survive the loss of a minority of guardians."""
+    if durability.is_safe or view.row.status is not JobStatus.RUNNING:
+        return []
+    disks = "1 disk" if durability.disks == 1 else f"{durability.disks} disks"
+    held = f"{given_id(view)} is on {disks}, but should have {durability.wanted} guardians"
+    if durability.wanted == 2:
+        risk = "it is lost if this node is, because a third node is needed to replicate it"
+    elif durability.has_majority:
+        risk = "until the others confirm that they have it, it may be lost with one node"
+    else:
+        risk = "it may be lost until more nodes can be reached"
+    advice = "use --strict to refuse that risk, or guardians = 1 in the job to accept it"
+    return [f"{held}: {risk}; {advice}"]

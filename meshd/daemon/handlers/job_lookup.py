@@ -1,0 +1,99 @@
+"""Finds the job that a user means by an id, a prefix of an id, or an identity."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+
+from meshd.daemon.context import DaemonContext
+from meshd.jobs.attempts import first_id
+from meshd.jobs.identity import STEM_KEPT, given_id, is_void, untagged
+from meshd.jobs.states import JobView
+from protocols.errors import InputError, NotFound
+from protocols.types import JobId, NodeId
+
+
+def find_job(context: DaemonContext, name: str) -> JobView:
+    """Return the latest attempt at the job with the given id, identity or unique id prefix.
+
+    Raises:
+        NotFound: "unknown-job" if no job matches.
+        InputError: "ambiguous-job" if several jobs match.
+    """
+    scheduler = context.node.scheduler
+    views = scheduler.named(JobId(name)) or scheduler.named(
+        _completed(context, name, scheduler.names())
+    )
+    if not views:
+        raise _unknown(name)
+    if len(views) > 1:
+        raise _ambiguous(context, name, _origins(context, views))
+    return views[0]
+
+
+def find_results(context: DaemonContext, name: str) -> tuple[JobId, JobView | None]:
+    """Return the identity of the job whose results a user asks for, and its latest attempt.
+
+    The attempt is None if this node only stores the job's results. Raises as `find_job` does.
+    """
+    scheduler = context.node.scheduler
+    origins = _all_origins(context, JobId(name))
+    if not origins:
+        known = {*scheduler.sink.by_job, *scheduler.names()}
+        origins = _all_origins(context, _completed(context, name, known))
+    if not origins:
+        raise NotFound("unknown-job", f"no job {name!r} here; give its whole id")
+    own = {job: origin for job, origin in origins.items() if origin == context.me}
+    if len(own or origins) > 1:
+        raise _ambiguous(context, name, own or origins)
+    (job,) = own or origins
+    return job, scheduler.latest_attempt(job)
+
+
+def visible_id(context: DaemonContext, job: str) -> str:
+    """Return the id that users see for an identity. It keeps the number of an attempt."""
+    known = context.node.scheduler.coordinator.store.jobs.get(JobId(job))
+    if known is None or known.row.long_id is None:
+        return untagged(job)
+    return known.row.long_id + "".join(job.partition("~")[1:])
+
+
+def _all_origins(context: DaemonContext, job: JobId) -> dict[JobId, NodeId]:
+    """Return the origin of each job that an id can mean, including jobs with only results here."""
+    scheduler = context.node.scheduler
+    views = scheduler.named(job)
+    stored = scheduler.sink.origins(job)
+    if stored and all(map(is_void, views)):
+        return stored
+    origins = _origins(context, views)
+    return origins | {name: node for name, node in stored.items() if node not in origins.values()}
+
+
+def _origins(context: DaemonContext, views: Iterable[JobView]) -> dict[JobId, NodeId]:
+    return {first_id(view): view.row.home or context.me for view in views}
+
+
+def _completed(context: DaemonContext, prefix: str, known: Iterable[JobId]) -> JobId:
+    """Return the one id that starts with `prefix`. Attempts count as their job."""
+
+    def id_of(job: JobId) -> JobId:
+        view = context.node.scheduler.find(job)
+        return given_id(view) if view else untagged(job.partition("~")[0])
+
+    ids = {id_of(job) for job in known if prefix and job.startswith(prefix[:STEM_KEPT])}
+    matches = [job for job in ids if job.startswith(prefix)]
+    if len(matches) > 1:
+        message = f"{prefix!r} matches {len(matches)} jobs; give a longer id"
+        raise InputError("ambiguous-job", message)
+    if not matches:
+        raise _unknown(prefix)
+    return matches[0]
+
+
+def _unknown(name: str) -> NotFound:
+    return NotFound("unknown-job", f"no job {name!r} here; `meshd job ls` lists them")
+
+
+def _ambiguous(context: DaemonContext, name: str, origins: Mapping[JobId, NodeId]) -> InputError:
+    choices = [f"{job} from {context.names.name_of(node)}" for job, node in sorted(origins.items())]
+    message = f"{len(origins)} jobs have the id {name!r}; name one of them: {', '.join(choices)}"
+    return InputError("ambiguous-job", message)
