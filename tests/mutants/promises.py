@@ -1,0 +1,36 @@
+"""Planted bugs that break a promise to clients, which the history of a run must expose."""
+
+from __future__ import annotations
+
+from meshd.core import Persist
+from meshd.jobs.sink import Sink
+from meshd.jobs.states import JobStatus
+from meshd.jobs.store import JobStore
+from meshd.letters import outbox
+from tests.mutants.registry import mutant
+
+
+@mutant("a sender that has lost its disk numbers its letters from 1", outbox, "COUNT_START_MAX")
+def stream_numbers_restart(original):
+    return 0
+
+
+@mutant("a sink that restarts mixes up the results of a job's shards", Sink, "restore")
+def results_mixed_on_restart(original):
+    def restore(self, rows, me):
+        effects = original(self, rows, me)
+        for job, results in self.view().items():
+            for shard, row in zip(results, reversed(results.values()), strict=True):
+                self._add(job, shard, row)
+        return effects
+
+    return restore
+
+
+@mutant("the cancellation of a job is not written to disk", JobStore, "end")
+def cancellation_not_persisted(original):
+    def end(self, job, row):
+        written = original(self, job, row)
+        return Persist("nothing", None) if row.status is JobStatus.CANCELLED else written
+
+    return end
