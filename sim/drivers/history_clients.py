@@ -207,8 +207,9 @@ class _JobClients:
 
     def _accepted(self, host: Host, node: Node, attempt: JobId, invoked: Entry) -> None:
         assert isinstance(invoked.value, StartJob)
-        guardians = self._guardians(host, node, attempt)
-        answer = replace(invoked.value, guardians=guardians, durable=False)
+        answer = replace(invoked.value, guardians=self._guardians(host, node, attempt))
+        if durability := node.scheduler.durability(attempt):
+            answer = replace(answer, guardians_wanted=durability.wanted, durable=durability.is_safe)
         self._log.complete(invoked, "ok", answer)
 
     def read_guardians(self) -> None:

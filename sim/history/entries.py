@@ -37,6 +37,8 @@ class StartJob(_Value, frozen=True, tag="submit"):
     attempt: int = 1
     guardians: tuple[str, ...] = ()
     """Answer: the nodes whose disks hold the job."""
+    guardians_wanted: int = 1
+    """Answer: the number of guardians that the job should have."""
     durable: bool = False
     """Answer: whether the job was promised to survive the loss of a minority of its guardians."""
 

@@ -59,6 +59,10 @@ class _Job:
         for read in self.results:
             yield from self._wrong_results(read, self.submits)
         for submit in self.submits:
+            disks = len(submit.value.guardians)
+            if submit.value.durable and 2 * disks <= submit.value.guardians_wanted:
+                what = f"job {self.name} was called durable with {disks} of its guardians"
+                yield anomaly(KEPT, what, submit)
             if submit.is_ok and self._must_survive(submit):
                 yield from self._second_end(submit)
                 yield from self._outcome(submit)
@@ -88,7 +92,10 @@ class _Job:
 
     def _second_end(self, submit: Operation[StartJob]) -> Iterator[Anomaly]:
         """Find a read that contradicts the first report that a job has ended."""
+        guardians = {node for read in self.guardians for node in read.value.guardians}
         restored = self.operations.struck(["rollback"], submit.begin)
+        if restored & guardians.union(submit.value.guardians):
+            return  # A guardian with an older state may elect a leader that lacks the end.
         reads = [read for read in self._reads_of(submit) if read.node not in restored]
         told = [(read.value.status, read) for read in reads if read.value.status in ENDS]
         ends: list[tuple[str, Operation[ReadJob | CancelJob]]] = [*told]

@@ -117,6 +117,11 @@ def test_a_durable_job_survives_a_minority_and_no_more(kind):
     assert broken(FRAGILE, fault(kind, "a"), NOWHERE) == []
 
 
+def test_a_job_is_not_called_durable_without_a_majority():
+    assert broken(("a", replace(JOB, guardians_wanted=5))) == []
+    assert broken(("a", replace(JOB, guardians_wanted=7))) == [KEPT]
+
+
 def test_a_job_that_is_not_durable_survives_crashes():
     assert broken(FRAGILE, fault("kill", "a"), NOWHERE) == [KEPT]
 
@@ -186,6 +191,12 @@ def test_two_jobs_with_one_id_do_not_share_results():
 def test_a_cancelled_job_stays_cancelled(later):
     ended = ("b", CANCELLED, "final")
     assert broken(SUBMIT, ("a", CancelJob("j")), later, ended) == [STOP_IS_FINAL]
+
+
+def test_only_a_restored_guardian_may_undo_a_cancellation():
+    cancelled = (SUBMIT, ("a", CancelJob("j")))
+    assert broken(*cancelled, fault("wipe", "c"), DONE, AT_SINK) == [STOP_IS_FINAL]
+    assert broken(*cancelled, fault("rollback", "c"), DONE, AT_SINK) == []
 
 
 def test_a_guardian_may_learn_of_a_cancellation_late():
