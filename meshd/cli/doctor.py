@@ -40,6 +40,9 @@ FILES_MIN = 1_024
 A daemon needs one file descriptor for each link, and a few more for its files on disk.
 """
 
+NAMES_MAX = 10
+"""Maximum number of nodes that the check of encryption names."""
+
 MILD_PROBLEMS = ("address-gone", "messages-refused", "row-set-aside", "mailbox-full")
 """Codes of daemon problems that count as warnings. Any other problem fails the check."""
 
@@ -157,6 +160,7 @@ def _daemon(client: Client) -> Iterator[Finding]:
     if "sandbox" in status:  # Releases up to 0.2.0 have none.
         yield from _sandbox(client, status)
     yield from _links(status)
+    yield _encryption(status)
     yield from _drains(status)
     yield from _models(client)
     problems = status.get("problems", ())  # Release 0.1.0 does not report problems.
@@ -209,6 +213,23 @@ def _trust(trust: dict[str, Any]) -> Finding:
         advice = "ask the operator for a new certificate"
         return Finding("trust", "failed", "this node's certificate is revoked", advice)
     return Finding("trust", "ok", f"certified until {certificate['not_after']}")
+
+
+def _encryption(status: dict[str, Any]) -> Finding:
+    names = status.get("unencrypted_nodes")
+    if names is None:  # Releases up to 0.3.0 do not encrypt.
+        found = "this daemon's release does not encrypt payloads, so relays can read them"
+        return Finding("encryption", "warning", found, "upgrade it")
+    if not names:
+        return Finding("encryption", "ok", "every known node encrypts payloads end to end")
+    more = f" and {len(names) - NAMES_MAX} more" if len(names) > NAMES_MAX else ""
+    listed = ", ".join(names[:NAMES_MAX]) + more
+    if status["requires_encryption"]:
+        found = f"payloads to and from these nodes are refused, as they cannot encrypt: {listed}"
+        return Finding("encryption", "warning", found, "upgrade them")
+    found = f"relays can read the payloads to and from these nodes: {listed}"
+    advice = "upgrade them, or refuse them with meshd up --require-encryption"
+    return Finding("encryption", "warning", found, advice)
 
 
 def _drains(status: dict[str, Any]) -> Iterator[Finding]:

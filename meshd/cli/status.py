@@ -245,6 +245,8 @@ def peers(home: Home = None, json: Json = False) -> None:
 def nodes(home: Home = None, json: Json = False) -> None:
     """List all nodes of the mesh with their state and load.
 
+    A node is marked as unencrypted if relays can read the payloads that it sends and receives.
+
     Example: meshd nodes
     """
     rows = Client(home).get("/v1/nodes")
@@ -269,7 +271,8 @@ def nodes(home: Home = None, json: Json = False) -> None:
             (
                 row["name"] + (" (this)" if row["me"] else ""),
                 format_state(row)
-                + (f" until {row['dark_until'][11:19]}Z" if row["dark_until"] else ""),
+                + (f" until {row['dark_until'][11:19]}Z" if row["dark_until"] else "")
+                + ("" if row.get("encrypts", True) else ", unencrypted"),
                 None if row["site"] in ("", row["name"]) else row["site"],
                 format_ms(row["delay_ms"]) if row["reachable"] else "no route",
                 "unknown" if row["slots"] is None else f"{row['running']}/{row['slots']}",

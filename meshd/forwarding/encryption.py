@@ -19,9 +19,6 @@ from protocols.features import can_decrypt
 from protocols.forward import REPORT_PORT, Authenticator, Packet, addressed_site
 from protocols.zones import ZONE_PORT
 
-ENCRYPTION_REQUIRED = "encryption-required"
-"""Error code of a payload that would have been plain text at a node that requires encryption."""
-
 
 class Protection(Enum):
     """The way in which a source treats the payload of a new packet."""

@@ -46,11 +46,12 @@ from meshd.forwarding.custody import (
     is_durable_relay,
     restore_packets,
 )
-from meshd.forwarding.encryption import ENCRYPTION_REQUIRED, Encryption, Protection
+from meshd.forwarding.encryption import Encryption, Protection
 from meshd.forwarding.neighbours import Neighbours
 from meshd.forwarding.presence_lookups import PresenceLookups
 from meshd.routing.router import NextHop, Router
 from protocols.bounds import DEAD_LINKS_MAX, HOP_LIMIT_MAX, PAYLOAD_BYTES_MAX
+from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.errors import InputError, ProtocolError
 from protocols.forward import REPORT_PORT as REPORT_PORT
 from protocols.forward import (

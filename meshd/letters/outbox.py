@@ -23,6 +23,7 @@ from meshd.core.revision import REVISION
 from meshd.letters.quotas import LetterQuotas
 from meshd.routing.router import Router
 from protocols.bounds import LETTER_BYTES_MAX
+from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.forward import PacketIds
 from protocols.letter import Letter, Receipt
 from protocols.types import MILLISECOND, SECOND, Instant, NodeId, PacketId
@@ -209,6 +210,8 @@ class LetterOutbox:
         sending = self._sending.get(letter) if letter is not None else None
         if sending is None or sending.packet != event.packet:
             return []
+        if event.code == ENCRYPTION_REQUIRED:  # only an upgrade or a setting ends this
+            self.refusals[sending.posted.letter.id] = event.code
         return self._retry_later(replace(sending, lost=True), now)
 
     def on_routes_changed(self, now: Instant) -> list[Effect]:

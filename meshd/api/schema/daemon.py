@@ -267,6 +267,10 @@ class DaemonStatus(DaemonIdentity):
     """Whether the node is drained, and so accepts no work and relays no packets."""
     drained_nodes: list[str]
     """Names of all drained nodes of the mesh, including this one if it is drained."""
+    requires_encryption: bool
+    """Whether the node refuses payloads to and from nodes that cannot encrypt them."""
+    unencrypted_nodes: list[str]
+    """Names of the nodes that offer no end-to-end encryption, unless they have left or died."""
     stopping: bool
     """Whether the daemon is shutting down or about to restart."""
     power: PowerStatus | None

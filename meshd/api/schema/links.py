@@ -118,6 +118,10 @@ class KnownNode(msgspec.Struct):
     """Id of the operator named in the node's certificate; null if it shows none. A daemon in open
     mode does not verify certificates.
     """
+    encrypts: bool = False
+    """Whether the node's newest presence offers end-to-end encryption. If not, relays can read the
+    payloads that it sends and receives.
+    """
 
 
 class ConnectRequest(Request, frozen=True):

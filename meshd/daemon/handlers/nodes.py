@@ -38,7 +38,7 @@ from meshd.sky.staleness import describe_stale_elements
 from meshd.sky.timescale import format_time
 from protocols.certificate import decode_certificate
 from protocols.errors import ProtocolError
-from protocols.features import DRAINED, accelerators_in
+from protocols.features import DRAINED, accelerators_in, can_decrypt
 from protocols.record import Beacon, Presence
 from protocols.types import MILLISECOND, SECOND, Duration, Instant, NodeId
 
@@ -85,15 +85,14 @@ class NodesApi:
         now = context.clock.now()
         runs = [run.state for _, run in node.scheduler.runner.view()]
         jobs = [view.row.status for view in node.scheduler.coordinator.view()]
-        neighbours = [neighbour for neighbour in node.neighbours.view() if neighbour.ready]
-        ahead_ns = [neighbour.ahead_ns for neighbour in neighbours]
+        ahead_ns = [neighbour.ahead_ns for neighbour in node.neighbours.view() if neighbour.ready]
         return DaemonStatus(
             **asdict(self.identity()),
             mission_time=format_time(now),
             speed=clock.speed,
             clock_ahead_s=round(median(ahead_ns) / SECOND, 3) if ahead_ns else None,
             uptime_s=round((now - context.started_at) / SECOND / clock.speed, 3),
-            peers=len(neighbours),
+            peers=len(ahead_ns),
             links_missing=list(map(self._names.name_of, node.router.missing_neighbours)),
             refused_by=self._refusals(),
             members=len(node.router.members),
@@ -119,8 +118,19 @@ class NodesApi:
             problems=list(problems_of(context, self._events)),
             drained=node.is_drained,
             drained_nodes=sorted(map(self._names.name_of, drained_nodes(self._context))),
+            requires_encryption=config.require_encryption,
+            unencrypted_nodes=self._unencrypted_nodes(),
             stopping=self._is_stopping(),
             power=own_supply(node, now),
+        )
+
+    def _unencrypted_nodes(self) -> list[str]:
+        """Return the names of the nodes that cannot encrypt, unless they have left or died."""
+        gone = self._node.membership.gone
+        return sorted(
+            self._names.name_of(node)
+            for node, member in self._node.router.members.items()
+            if not can_decrypt(member.presence.features) and node not in gone
         )
 
     def _member_counts(self, now: Instant) -> MemberCounts:
@@ -262,6 +272,7 @@ class NodesApi:
                     power=reserve_of(beacons.get(member), now),
                     drained=member in drained,
                     operator=_operator_of(presence),
+                    encrypts=can_decrypt(presence.features),
                 )
             )
         return sorted(rows, key=lambda row: (row.name, row.node))
