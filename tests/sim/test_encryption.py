@@ -1,0 +1,289 @@
+"""End-to-end encryption among simulated nodes, some of which cannot encrypt."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import replace
+from typing import Any
+
+import msgspec
+import pytest
+
+import protocols
+from meshd.core import Event, FrameReceived, PayloadArrived, PayloadLost, PayloadOffered
+from meshd.gossip.scope import NEIGHBOURHOOD_TTL_NS
+from protocols.bounds import PAYLOAD_BYTES_MAX
+from protocols.cipher import is_encrypted
+from protocols.features import NODE_FEATURES, V4
+from protocols.forward import Packet, site_address
+from protocols.priority import Priority
+from protocols.types import MINUTE, SECOND, NodeId
+from sim.engine.host import Host
+from sim.world import World, WorldOptions, post_letter
+from tests.sim.sample_worlds import START, WORKER, planned, submit
+from tests.sim.test_lattice_mesh import RING, lattice_and_plan
+
+SECRET = b"attack at dawn"
+
+EARLIER_FEATURES = tuple(name for name in NODE_FEATURES if name != V4)
+"""The features of a node that, like one of release 0.3.0, neither encrypts nor decrypts."""
+
+
+class Tap:
+    """Collects the packets that cross any link, and the payloads that nodes get or lose."""
+
+    def __init__(self, world: World) -> None:
+        self.packets: list[Packet] = []
+        self.arrived: list[bytes] = []
+        self.lost: list[str] = []
+        handle = world.handle_event
+        record = world.recorder.record
+
+        def handle_event(host: Host, event: Event) -> None:
+            if isinstance(event, FrameReceived):
+                message = protocols.LINK.decode(event.frame)
+                self.packets += [message] if isinstance(message, Packet) else []
+            handle(host, event)
+
+        def record_effect(effect: Any, *arguments: Any) -> None:
+            if isinstance(effect, PayloadArrived) and effect.port == "app":
+                self.arrived.append(effect.payload)
+            elif isinstance(effect, PayloadLost) and effect.port == "app":
+                self.lost.append(effect.code)
+            record(effect, *arguments)
+
+        world.handle_event = handle_event  # type: ignore[method-assign]
+        world.recorder.record = record_effect  # type: ignore[method-assign, assignment]
+
+    @property
+    def saw_secret(self) -> bool:
+        assert self.packets
+        return any(SECRET in packet.payload for packet in self.packets)
+
+
+def configure(world: World, earlier: Iterable[str] = (), strict: Iterable[str] = ()) -> None:
+    for name in earlier:
+        world.host(name).config = replace(world.host(name).config, features=EARLIER_FEATURES)
+    for name in strict:
+        world.host(name).config = replace(world.host(name).config, require_encryption=True)
+
+
+def line(earlier: str = "", strict: str = "", **options: Any) -> tuple[World, Tap]:
+    """Start the nodes a - b - c, of which those in `strict` require encryption."""
+    world = World(1, start=START, physics=WorldOptions(**options))
+    for name in "abc":
+        world.add(name, work=WORKER)
+    configure(world, earlier, strict)
+    tap = Tap(world)
+    world.start()
+    world.connect("a", "b")
+    world.connect("b", "c")
+    world.run_for(2 * SECOND)
+    return world, tap
+
+
+def offer(world: World, source: str, to: NodeId, payload: bytes = SECRET, **more: Any) -> None:
+    packet = world.next_packet_id(source)
+    world.inject(world.host(source), PayloadOffered(packet, to, "app", payload, MINUTE, **more))
+
+
+def restart_as(world: World, name: str, features: tuple[str, ...]) -> None:
+    world.kill(name)
+    world.host(name).config = replace(world.host(name).config, features=features)
+    world.restart(name)
+
+
+@pytest.mark.parametrize("signatures", ["modelled", "ed25519"])
+@pytest.mark.parametrize("earlier", ["", "a", "b", "c"])
+def test_a_payload_is_plain_text_only_if_an_end_cannot_encrypt(
+    earlier: str, signatures: str
+) -> None:
+    world, tap = line(earlier, signatures=signatures)
+    offer(world, "a", world.host("c").id)
+    world.run_for(SECOND)
+    assert tap.arrived == [SECRET]
+    assert tap.saw_secret == (earlier in ("a", "c"))
+
+
+def test_real_keys_give_the_same_packets_in_every_run() -> None:
+    runs = [line(signatures="ed25519") for _ in range(2)]
+    for world, _ in runs:
+        offer(world, "a", world.host("c").id)
+        world.run_for(SECOND)
+    assert runs[0][1].packets == runs[1][1].packets != []
+
+
+def test_a_batch_is_encrypted_as_a_whole() -> None:
+    world, tap = line()
+    for _ in range(8):
+        offer(world, "a", world.host("c").id, priority=Priority.CONTROL)
+    world.run_for(SECOND)
+    assert tap.arrived == [SECRET] * 8
+    assert "parcel" in {packet.port for packet in tap.packets} and not tap.saw_secret
+
+
+@pytest.mark.parametrize("size", [0, PAYLOAD_BYTES_MAX])
+def test_the_smallest_and_the_largest_payload_arrive(size: int) -> None:
+    world, tap = line()
+    offer(world, "a", world.host("c").id, bytes(size))
+    world.run_for(SECOND)
+    assert tap.arrived == [bytes(size)] and all(map(is_encrypted, tap.packets))
+
+
+def test_a_packet_that_a_relay_has_changed_is_not_delivered() -> None:
+    world, tap = line(check_invariants=False)
+    offer(world, "a", world.host("c").id)
+    world.run_for(SECOND)
+    genuine = tap.packets[-1]
+    restart_as(world, "c", NODE_FEATURES)  # so that it has forgotten the genuine packet
+    world.run_for(10 * SECOND)
+    link = world.node("c").neighbours.ready_link(world.host("b").id)
+    assert link is not None
+    changes: dict[str, Any] = {"id": "q", "source": world.host("b").id, "port": "job"}
+    changes |= {"sent_at": START, "expires_at": genuine.expires_at + 1, "hop_limit": 63}
+    changes |= {"durable": True, "priority": Priority.BULK, "payload": genuine.payload[1:]}
+    macs = (b"", bytes(15), genuine.mac + b"\0")
+    changed = [{name: value} for name, value in changes.items()] + [{"mac": mac} for mac in macs]
+    for fields in (*changed, {}):
+        assert tap.arrived == [SECRET]
+        frame = protocols.LINK.encode(msgspec.structs.replace(genuine, **fields))
+        world.inject(world.host("c"), FrameReceived(link, frame))
+        world.run_for(SECOND // 10)
+    assert world.recorder.notes["forged-source"] == len(changed)
+    assert tap.arrived == [SECRET, SECRET]
+
+
+@pytest.mark.parametrize(("source", "destination"), ["ac", "ca"])
+def test_a_node_that_requires_encryption_neither_sends_nor_accepts_plain_text(
+    source: str, destination: str
+) -> None:
+    world, tap = line(earlier="c", strict="a")
+    offer(world, source, world.host(destination).id)
+    world.run_for(SECOND)
+    assert (tap.arrived, tap.lost) == ([], ["encryption-required"])
+    assert source == "c" or not tap.packets
+
+
+def test_a_refused_letter_says_why_and_is_delivered_after_the_upgrade() -> None:
+    world, tap = line(earlier="bc", strict="a")
+    letter = post_letter(world, "a", "c", SECRET)
+    world.run_for(10 * SECOND)
+    assert world.node("a").letters.outbox.refusals == {letter: "encryption-required"}
+    restart_as(world, "c", NODE_FEATURES)
+    world.run_for(MINUTE)
+    assert world.recorder.letters[letter].state == "ok" and not tap.saw_secret
+
+
+@pytest.mark.parametrize("earlier", ["b", "bc"])
+def test_a_job_that_requires_encryption_runs_on_the_nodes_that_encrypt(earlier: str) -> None:
+    world, tap = line(earlier, strict="a")
+    job = submit(world, "a", "a", 6, 1.0)
+    world.run_for(30 * SECOND)
+    view = world.job(job)
+    assert view is not None and view.row.status.value == "completed"
+    assert all(is_encrypted(p) for p in tap.packets if p.source == world.host("a").id)
+
+
+def across_a_gap(before: tuple[str, ...], after: tuple[str, ...]) -> tuple[World, Tap, str]:
+    """Let n1 hold a letter and a durable packet for n2, which meanwhile changes its release."""
+    world = planned((0, 1, 0, 1_000), (1, 2, 0, 8), (1, 2, 200, 1_000))
+    world.host("n2").config = replace(world.host("n2").config, features=before)
+    tap = Tap(world)
+    world.run_for(10 * SECOND)
+    letter = post_letter(world, "n0", "n2", SECRET)
+    packet = world.next_packet_id("n0")
+    offered = PayloadOffered(packet, world.host("n2").id, "app", SECRET, 10 * MINUTE, durable=True)
+    world.inject(world.host("n0"), offered)
+    world.run_for(5 * SECOND)
+    assert len(world.node("n1").forwarder.view()) == 2
+    assert tap.saw_secret == (V4 not in before)
+    restart_as(world, "n2", after)
+    restart_as(world, "n1", after)
+    world.run_for(5 * MINUTE)
+    return world, tap, world.recorder.letters[letter].state
+
+
+def test_plain_text_that_waits_for_a_contact_is_delivered_after_an_upgrade() -> None:
+    _, tap, state = across_a_gap(EARLIER_FEATURES, NODE_FEATURES)
+    assert (state, tap.arrived) == ("ok", [SECRET])
+
+
+def test_ciphertext_is_discarded_after_a_rollback_and_the_letter_is_sent_again() -> None:
+    world, tap, state = across_a_gap(NODE_FEATURES, EARLIER_FEATURES)
+    assert (state, tap.arrived) == ("ok", [])
+    assert world.recorder.notes["forged-source"] >= 2
+
+
+def test_a_site_address_outside_a_lattice_is_an_unknown_node() -> None:
+    world = planned((0, 1, 0, 1_000))
+    tap = Tap(world)
+    world.run_for(2 * SECOND)
+    offer(world, "n0", site_address(99))
+    world.run_for(SECOND)
+    assert tap.lost == ["unknown-node"]
+
+
+def ring(earlier: bool = False, strict: bool = False) -> tuple[World, Tap, str, str]:
+    """Start an arc of a lattice whose two ends are too far apart to know each other."""
+    spec, plan = lattice_and_plan(RING)
+    world = World(1, plan, physics=WorldOptions(lattice=spec))
+    _, first, *_, last = names = plan.names[:7]  # every node reports its load to site 0
+    for name in names:
+        world.add(name, name, WORKER)
+    configure(world, [last] * earlier, [first] * strict)
+    tap = Tap(world)
+    world.start()
+    world.run_for(3 * SECOND)
+    assert world.host(last).id not in world.node(first).router.members
+    return world, tap, first, last
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("earlier", [False, True])
+def test_an_unknown_node_gets_ciphertext_until_its_presence_says_otherwise(earlier: bool) -> None:
+    world, tap, first, last = ring(earlier)
+    letter = post_letter(world, first, last, SECRET)
+    world.run_for(SECOND // 2)
+    assert not tap.saw_secret
+    world.run_for(20 * SECOND)
+    assert world.recorder.letters[letter].state == "ok"
+    assert tap.saw_secret == earlier
+    is_looked_up = any(p.port == "ping" and p.destination[0] != "@" for p in tap.packets)
+    assert is_looked_up == earlier
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("earlier", "strict"), [(False, False), (False, True), (True, False), (True, True)]
+)
+def test_a_payload_for_a_site_waits_until_the_node_there_is_known(
+    earlier: bool, strict: bool
+) -> None:
+    world, tap, first, _ = ring(earlier, strict)
+    for number in range(3):
+        offer(world, first, site_address(6), SECRET + bytes([number]))
+    world.run_for(SECOND)
+    if earlier and strict:
+        assert (tap.arrived, tap.lost) == ([], ["encryption-required"] * 3)
+    else:
+        assert tap.arrived == [SECRET + bytes([number]) for number in range(3)]
+    assert tap.saw_secret == (earlier and not strict)
+
+
+@pytest.mark.long
+def test_a_payload_for_a_vacant_site_is_reported_lost_and_never_sent() -> None:
+    world, tap, first, _ = ring()
+    offer(world, first, site_address(7))
+    world.run_for(11 * SECOND)
+    assert tap.lost == ["no-route"] and not tap.saw_secret
+
+
+@pytest.mark.long
+def test_a_letter_reaches_a_far_node_that_has_rolled_back() -> None:
+    world, _, first, last = ring()
+    post_letter(world, first, last)
+    world.run_for(2 * SECOND)
+    restart_as(world, last, EARLIER_FEATURES)
+    letter = post_letter(world, first, last, SECRET)
+    world.run_for(NEIGHBOURHOOD_TTL_NS + 2 * MINUTE)
+    assert world.recorder.letters[letter].state == "ok"
