@@ -96,7 +96,7 @@ class NodeMesh:
         self.history = HistoryLog(lambda: world.now, is_enabled=has_history)
         """The requests of clients and their answers, if the scenario has a `liveness` table."""
         self._clients = HistoryClients.attached_to(world, self.history) if has_history else None
-        self.users = _users_of(world, scenario, setting)
+        self.users = _users_of(world, scenario, setting, self.history)
         """The programs that use streams and served models, or None if the scenario has none."""
         self._census = _census_of(world, mode)
         self._samples: list[Sample] = []
@@ -253,6 +253,8 @@ class NodeMesh:
             self.users.recovered_at = self.now
 
     def _check_liveness(self, action: Settled) -> None:
+        if self.users:
+            self.users.final_reads()
         if self._clients:
             self._clients.check_promises()
         self.world.check_liveness()
@@ -281,7 +283,9 @@ def _has_applications(scenario: Scenario) -> bool:
     return any(isinstance(action, ApplicationAction) for action in scenario.timeline)
 
 
-def _users_of(world: World, scenario: Scenario, setting: Topology) -> ApplicationUsers | None:
+def _users_of(
+    world: World, scenario: Scenario, setting: Topology, history: HistoryLog
+) -> ApplicationUsers | None:
     """Return the programs of a scenario that has streams or served models, or else None.
 
     Only such a scenario imports the daemon's code, which takes a second.
@@ -290,7 +294,7 @@ def _users_of(world: World, scenario: Scenario, setting: Topology) -> Applicatio
         return None
     from sim.drivers.application_users import ApplicationUsers
 
-    return ApplicationUsers(world, setting)
+    return ApplicationUsers(world, setting, history)
 
 
 def _census_of(world: World, mode: Mode) -> PlannedCensus | NodeCensus:
