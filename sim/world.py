@@ -372,10 +372,9 @@ class World(Simulator):
         host = self.hosts[name]
         self.kill(name)
         self.recorder.on_node_killed(packets_held_on(host.rows))
-        host.disk.rows = {}
+        self.replace_rows(host, {})
         self._executors[host.index].replace_store()
         host.model_blobs.clear()
-        host.waived |= {"sequence", "jobs", "results", "custody"}
         self._unconfigured.add(name)
 
     def destroy(self, name: str) -> None:

@@ -34,6 +34,7 @@ from meshd.core import (
 )
 from meshd.core.commits import split_commit
 from protocols.types import SECOND, Cid, Duration, Instant, JobId, NodeId, PacketId
+from sim.engine.disk_loss import DiskLoss
 from sim.engine.event_queue import CalendarQueue, Callback, EventQueue
 from sim.engine.host import Commit, EventBacklog, Host
 from sim.engine.medium import Link, LinkChannel, Transmission
@@ -61,6 +62,7 @@ class Observer(Protocol):
     def on_frame_sent(self, link: Link, side: int, size: int, sent: Transmission, /) -> None: ...
     def on_frame_arrived(self, channel: LinkChannel, sent: Transmission, /) -> None: ...
     def on_packet_swallowed(self, packet: PacketId) -> None: ...
+    def on_disk_lost(self, host: Host, loss: DiskLoss) -> None: ...
 
 
 class Recorder(Protocol):
@@ -121,6 +123,8 @@ class Simulator(ABC):
         """The names of the hosts whose certificates have been revoked."""
         self.on_request: Callable[[Host, Event], None] | None = None
         """An observer of each injected event, which is called even if the node is down."""
+        self.disk_losses: list[DiskLoss] = []
+        """What the disks of the hosts have lost so far, oldest first."""
         self.recorder = recorder
         self.checker = checker
         self.queue: EventQueue = CalendarQueue() if queue is None else queue
@@ -173,6 +177,16 @@ class Simulator(ABC):
         """Return a node's name, or its id if the node is unknown."""
         host = self._hosts_by_id.get(node)
         return host.name if host else node
+
+    def replace_rows(self, host: Host, rows: dict[str, bytes]) -> None:
+        """Replace the database of a node that is down with an older or empty one."""
+        assert host.node is None
+        loss = DiskLoss.from_rows(host.id, host.rows, rows)
+        self.disk_losses.append(loss)
+        host.disk.rows = dict(rows)
+        host.waived |= {"sequence", "jobs", "results", "custody"}
+        if self.checker:
+            self.checker.on_disk_lost(host, loss)
 
     # --- time -----------------------------------------------------------------------------------
 

@@ -137,12 +137,13 @@ class FaultInjector:
 
     def _roll_back(self, host: Host) -> None:
         """Crash a node and replace its database with the last backup, or with an empty one."""
+        if host.name in self._simulator.destroyed:
+            return
         if host.node is not None:
             self._simulator.kill(host.name)
         forgotten = set(packets_held_on(host.rows)).difference(packets_held_on(host.disk.backup))
         self._recorder.on_node_killed(forgotten)
-        host.disk.rows = dict(host.disk.backup)
-        host.waived |= {"sequence", "jobs", "results", "custody"}
+        self._simulator.replace_rows(host, host.disk.backup)
         self._simulator.sometimes("a node came back on an old copy of its database")
 
     def _falsify(self, action: Falsify) -> None:

@@ -22,6 +22,8 @@ class FetchRetries(Invariant):
     be answered, so the fetch must not wait out that timeout.
     """
 
+    sees_heartbeats = False
+
     def after_event(
         self,
         host: Host,

@@ -45,9 +45,14 @@ Usage: TypeAlias = tuple[str, int, int]
 SUM_CHECK_EVERY = 256
 """Number of events that a node handles between two recomputations of its running totals."""
 
+FETCHES_PER_EVENT = 16
+"""Average number of a node's fetches that are inspected per event, at most."""
+
 
 class ResourceBounds(Invariant):
     """Checks the resource limits of the node that handled an event, and periodically its totals."""
+
+    sees_heartbeats = False
 
     def after_event(
         self,
@@ -61,7 +66,9 @@ class ResourceBounds(Invariant):
         assert node is not None
         if not isinstance(event, FrameReceived) and len(effects) == 0:
             return
-        for usage_of in MACHINES:
+        # Inspecting hundreds of fetches after each of their events would take quadratic time.
+        is_fetches_turn = host.handled % (1 + len(node.blobs.fetches()) // FETCHES_PER_EVENT) == 0
+        for usage_of in (*MACHINES, _fetches) if is_fetches_turn else MACHINES:
             for name, amount, bound in usage_of(node):
                 if not 0 <= amount <= bound:
                     require(
@@ -200,7 +207,6 @@ MACHINES: tuple[Callable[[Node], tuple[Usage, ...]], ...] = (
     _gossip,
     _letters,
     _blobs,
-    _fetches,
     _jobs,
     _services,
 )

@@ -23,6 +23,7 @@ from meshd.core import (
     Note,
     PayloadLost,
     ReportJob,
+    SendFrame,
     ShardFinished,
     Started,
     TimerFired,
@@ -33,6 +34,7 @@ from protocols.errors import ProtocolError
 from protocols.frame import LENGTH_BYTES
 from protocols.record import Verifier
 from protocols.types import SECOND, Instant, JobId, LinkId, NodeId, PacketId
+from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
 from sim.engine.medium import Link, LinkChannel, Transmission
 from sim.engine.simulator import Simulator
@@ -43,6 +45,7 @@ from sim.invariants.invariant import require as require
 from sim.invariants.liveness import check_liveness
 from sim.invariants.membership import DetectorAccuracy
 from sim.invariants.packets import CustodyConservation, message_tag
+from sim.invariants.waivers import JobAmnesia
 from sim.outcomes.recorder import OutcomeRecorder
 
 JobIdentity: TypeAlias = tuple[JobId, NodeId | None, Instant]
@@ -63,6 +66,9 @@ FORGERY_CODES = ("bad-signature", "record-from-future")
 
 DECODED_TAGS = {b"\xa6packet", b"\xa6routed", b"\xa7records", b"\xa5hello"}
 """The msgpack-encoded tags of the received messages that are decoded for the invariants."""
+
+HEARTBEAT_TAG = b"\xa4beat"
+"""The msgpack-encoded tag of a heartbeat between neighbours."""
 
 
 class InvariantChecker:
@@ -85,17 +91,15 @@ class InvariantChecker:
         """Coverage counters: the number of times that each labelled state of interest was
         reached.
         """
+        self._amnesia = JobAmnesia(self.reached)
         self._invariants: list[Invariant] = [
             invariant(self.reached, verifier) for invariant in INVARIANTS
         ]
-        self._after_event = self._hooks("after_event")
-        self._on_effect = self._hooks("on_effect")
+        self._after_event = _hooks(self._invariants, "after_event")
+        watchful = [each for each in self._invariants if each.sees_heartbeats]
+        self._after_heartbeat = _hooks(watchful, "after_event")
+        self._on_effect = _hooks(self._invariants, "on_effect")
         self.checks = 0
-
-    def _hooks(self, name: str) -> list[Callable[..., None]]:
-        """Return the named method of each invariant that overrides it."""
-        hooks = (getattr(invariant, name) for invariant in self._invariants)
-        return [hook for hook in hooks if hook.__func__ is not getattr(Invariant, name)]
 
     # --- events ---------------------------------------------------------------------------------
 
@@ -141,9 +145,10 @@ class InvariantChecker:
         returned.
         """
         local_time = self._now if host.clock is None else host.clock.last_reading
-        for check in self._after_event:
+        hooks = self._after_heartbeat if _is_heartbeat(event, effects) else self._after_event
+        for check in hooks:
             check(host, event, self._message, effects, local_time)
-        self.checks += len(self._invariants) + 1
+        self.checks += len(hooks) + 1
         for effect in effects:
             if type(effect) is ReportJob and host.node is not None:
                 job = host.node.scheduler.coordinator.store.jobs.get(effect.job)
@@ -177,6 +182,12 @@ class InvariantChecker:
         for invariant in self._invariants:
             invariant.on_killed(host)
 
+    def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
+        """Notify all invariants that the disk of a crashed node has lost rows."""
+        self._amnesia.record(loss)
+        for invariant in self._invariants:
+            invariant.on_disk_lost(host, loss)
+
     def on_dormant(self, host: Host) -> None:
         """Forget a node that is discarded while its links stay up, so that another may use them."""
         self._ever.difference_update((host.index, link) for link in host.links)
@@ -196,7 +207,7 @@ class InvariantChecker:
 
     def check_liveness(self, simulator: Simulator, recorder: OutcomeRecorder) -> None:
         """Check that the mesh has recovered from all faults, and raise `Violation` otherwise."""
-        check_liveness(simulator, recorder)
+        check_liveness(simulator, recorder, self.reached)
         self.checks += 1
 
     # --- effects --------------------------------------------------------------------------------
@@ -215,8 +226,7 @@ class InvariantChecker:
                     self.reached[f"a lie was refused: {code}"] += 1
                 require(code != "", "every refusal has a code", effect)
             case ReportJob():
-                if "jobs" not in host.waived:
-                    self._report(host, effect)
+                self._report(host, effect)
 
     def _report(self, host: Host, report: ReportJob) -> None:
         if report.what in REFUSALS:
@@ -228,11 +238,29 @@ class InvariantChecker:
             self._delivered = {key: what for key, what in self._delivered.items() if key[0] != job}
         if report.what == "delivered" and report.shard is not None:
             key = (job, report.shard)
-            require(key not in self._delivered, "a shard is delivered once", report)
+            is_first = key not in self._delivered or self._amnesia.excuses(report.job)
+            require(is_first, "a shard is delivered once", report)
             self._delivered[key] = report.what
         if report.what in FINAL_STATUSES:
-            require(job not in self._ended, "a job ends once", report)
+            is_first = job not in self._ended or self._amnesia.excuses(report.job)
+            require(is_first, "a job ends once", report)
             self._ended[job] = report.what
+
+
+def _hooks(invariants: list[Invariant], name: str) -> list[Callable[..., None]]:
+    """Return the named method of each invariant that overrides it."""
+    hooks = (getattr(invariant, name) for invariant in invariants)
+    return [hook for hook in hooks if hook.__func__ is not getattr(Invariant, name)]
+
+
+def _is_heartbeat(event: Event, effects: Sequence[Effect]) -> bool:
+    """Return whether a node has only received a heartbeat, or sent some, or both."""
+    if type(event) is FrameReceived:
+        if message_tag(event.frame) != HEARTBEAT_TAG:
+            return False
+    elif type(event) is not TimerFired or not effects:
+        return False
+    return all(type(e) is SendFrame and message_tag(e.frame) == HEARTBEAT_TAG for e in effects)
 
 
 def _decoded(frame: bytes) -> LinkMessage | None:

@@ -23,6 +23,8 @@ class ChildResults(Invariant):
     that of `LeaseSafety`, which leaves split jobs to this invariant.
     """
 
+    sees_heartbeats = False
+
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._running: dict[tuple[NodeId, str], RunShard] = {}

@@ -16,6 +16,7 @@ from protocols.record import Verifier
 from protocols.types import MILLISECOND, SECOND, Instant
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, require
+from sim.invariants.waivers import Waiver, waive
 
 LATE_NS = 10 * MILLISECOND
 """Timer lateness beyond which a node is not expected to have stopped its shards in time."""
@@ -77,10 +78,10 @@ class EnergyConservation(Invariant):
         battery.excused |= "custody" in host.waived  # the database was rolled back
         battery.excused |= host.clock is not None  # a clock step is time that never elapsed
         slack = 1e-6 * craft.battery_j
-        if not battery.excused:
-            least_j = craft.floor_j - slack - battery.overdue_j
-            above = not battery.runs or battery.charge_j >= least_j
-            require(above, "no work takes a battery below its floor", host.name, battery)
+        least_j = craft.floor_j - slack - battery.overdue_j
+        above = not battery.runs or battery.charge_j >= least_j
+        above = above or waive(self.reached, Waiver.UNKNOWN_CHARGE, battery.excused)
+        require(above, "no work takes a battery below its floor", host.name, battery)
         self._compare(host, supply, battery, slack)
         if isinstance(event, ShardFinished):
             battery.runs.pop(event.run, None)

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from typing import ClassVar
 
 from meshd.core import Effect, Event
 from protocols import LinkMessage
 from protocols.record import Verifier
 from protocols.types import Instant
+from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
 
 
@@ -33,6 +35,12 @@ class Invariant:
     """Base class of a safety property that is checked on a node's events, effects and state.
 
     A check inspects only the node that handles the event. Subclasses override the hooks they need.
+    """
+
+    sees_heartbeats: ClassVar[bool] = True
+    """Whether `after_event` is also called when a node has only received or sent heartbeats.
+
+    Those are most events of an idle mesh, and they concern only the links between neighbours.
     """
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
@@ -61,3 +69,6 @@ class Invariant:
 
     def on_killed(self, host: Host) -> None:
         """Update the invariant's records after a node has crashed and lost its in-memory state."""
+
+    def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
+        """Update the invariant's records after the disk of a crashed node has lost rows."""

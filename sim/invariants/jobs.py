@@ -15,7 +15,6 @@ from meshd.core import (
     RunShard,
     ShardCheckpointed,
     ShardFinished,
-    Started,
 )
 from meshd.jobs.job import ActiveJob
 from meshd.jobs.shard_runner import Lease
@@ -34,8 +33,10 @@ from protocols import LinkMessage
 from protocols.job import Input
 from protocols.record import Verifier
 from protocols.types import Cid, Instant, JobId, NodeId
+from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, require
+from sim.invariants.waivers import Waiver, waive
 
 ORDER = (Phase.WAITING, Phase.OFFERED, Phase.HELD, Phase.FINISHED, Phase.DELIVERED)
 """The phases of a shard, in order. Within one lease epoch it only advances, or returns to
@@ -50,6 +51,7 @@ REPORTED_STATES = {
     "starved": "a job found no candidates",
     "restored": "a job was taken up again after a restart",
     "failed": "a job failed",
+    "cancelled": "a job was cancelled",
     "taken-over": "a guardian took over a job",
     "handed-over": "a leader learnt that another leads its job",
     "redirected": "the sink of a job was lost for good",
@@ -65,6 +67,8 @@ class JobDurability(Invariant):
         super().__init__(reached, verifier)
         self._offered_at: dict[tuple[int, JobId, int], tuple[int, int]] = {}
         """The epoch on disk at the last offer and the number of offers, per (host, job, shard)."""
+        self._restored: set[tuple[int, JobId]] = set()
+        """The jobs of which a host has come back with an older state, as (host, job)."""
 
     def on_effect(self, host: Host, effect: Effect) -> None:
         if isinstance(effect, ReportJob):
@@ -110,10 +114,18 @@ class JobDurability(Invariant):
         epoch = self._shard(host, job, shard).epoch
         key = (host.index, job, shard)
         last, offers = self._offered_at.get(key, (0, 0))
-        if "jobs" not in host.waived:
-            risen = epoch >= last and epoch > offers
-            require(risen, "every offer has a new, persisted lease epoch", job, shard, epoch)
+        risen = (epoch >= last and epoch > offers) or waive(
+            self.reached, Waiver.RESTORED_JOB, (host.index, job) in self._restored
+        )
+        require(risen, "every offer has a new, persisted lease epoch", job, shard, epoch)
         self._offered_at[key] = (epoch, offers + 1)
+
+    def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
+        """Forget the offers of the jobs that a node has lost entirely, whose ids are free again."""
+        self._restored.update((host.index, job) for job in loss.stale_jobs)
+        forgotten = loss.jobs - loss.stale_jobs
+        for key in [k for k in self._offered_at if k[0] == host.index and k[1] in forgotten]:
+            del self._offered_at[key]
 
     @staticmethod
     def _shard(host: Host, job: JobId, shard: int) -> ShardRow:
@@ -123,6 +135,8 @@ class JobDurability(Invariant):
 
 class LeaseSafety(Invariant):
     """Checks that jobs and shards make only legal transitions, with one holder per lease epoch."""
+
+    sees_heartbeats = False
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
@@ -152,6 +166,7 @@ class LeaseSafety(Invariant):
         for name, job in jobs.items():
             key = (host.index, name)
             if job.split is not None:  # `ChildResults` checks it
+                self.reached["a job was split into child jobs"] += bool(job.split.children)
                 continue
             before = self._shards.get(key)
             if before == job.shards and self._status[key] is job.row.status:
@@ -189,6 +204,7 @@ class LeaseSafety(Invariant):
             case ReportJob(what=what, code=code):
                 if what in REPORTED_STATES:
                     self.reached[REPORTED_STATES[what]] += 1
+                self.reached["a job was retried"] += what == "accepted" and "~" in effect.job
                 self.reached["a wrong result was outvoted"] += code == "outvoted"
                 self.reached["a shard moved to an idle node"] += code == "moved"
                 self.reached["a holder was silent and its lease ended"] += code == "lease-expired"
@@ -220,6 +236,8 @@ def _check_move(host: Host, name: JobId, was: ShardRow, row: ShardRow) -> None:
 
 class FailureIsolation(Invariant):
     """Checks that in a job with `keep_going`, a failed shard costs only what depends on it."""
+
+    sees_heartbeats = False
 
     def on_effect(self, host: Host, effect: Effect) -> None:
         if not isinstance(effect, ReportJob) or effect.what != "failed" or host.node is None:
@@ -256,6 +274,8 @@ class FailureIsolation(Invariant):
 class CheckpointOwnership(Invariant):
     """Checks that a shard resumes only from a checkpoint that it has saved with the same inputs."""
 
+    sees_heartbeats = False
+
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._saved: dict[Cid, set[str]] = {}
@@ -291,6 +311,8 @@ class CheckpointOwnership(Invariant):
 class StageInputs(Invariant):
     """Checks that a shard starts only when its inputs exist, and come from the valid lease."""
 
+    sees_heartbeats = False
+
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._made: dict[tuple[NodeId, str], Cid] = {}
@@ -319,8 +341,6 @@ class StageInputs(Invariant):
         local_time: Instant,
     ) -> None:
         assert host.node is not None
-        if isinstance(event, Started) and "jobs" in host.waived:
-            self._forgotten.update(key for key in self._due if key[0] == host.id)
         if isinstance(event, ShardFinished) and event.output is not None:
             self._made[host.id, event.run] = event.output
         # Adopted shards are already running, so their inputs need not exist any more.
@@ -361,6 +381,9 @@ class StageInputs(Invariant):
             due += [] if job.watches[index].awaiting_input else [self._begins(job, index)]
             again = bool(job.consumers[job.shard_of(index)]) and row.replaced > 0
             self.reached["what other shards take was made again"] += again
+
+    def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
+        self._forgotten.update(key for key in self._due if key[0] == host.id)
 
     def _is_known(self, key: tuple[NodeId, Lease]) -> bool:
         return key in self._due and key not in self._forgotten
@@ -413,7 +436,7 @@ class StageInputs(Invariant):
         if isinstance(effect, RunShard):
             there = all(host.blobs.size(cid) is not None for cid in effect.cids)
             require(
-                there or "disk" in host.waived,
+                there or waive(self.reached, Waiver.FULL_DISK, "disk" in host.waived),
                 "a shard starts only when its blobs are stored locally",
                 host.name,
                 effect.run,

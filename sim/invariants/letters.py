@@ -14,6 +14,7 @@ from protocols.record import Verifier
 from protocols.types import Instant, NodeId, PacketId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, require
+from sim.invariants.waivers import Waiver, waive
 
 LetterStream: TypeAlias = tuple[int, NodeId, str]
 
@@ -22,6 +23,8 @@ class LetterDelivery(Invariant):
     """Checks that letters are on disk before they are reported, and arrive once, in
     stream order.
     """
+
+    sees_heartbeats = False
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
@@ -53,15 +56,18 @@ class LetterDelivery(Invariant):
         row = f"{MAIL_ROW}{number:012x}" in host.rows
         require(row, "a letter reported as arrived is on disk", host.name, number)
         found = host.node.letters.mailbox.find(number)
-        if found is None or "custody" in host.waived:
-            return  # already read, or possibly a duplicate after a database rollback
+        if found is None:
+            return  # already read
+        has_lost_disk = "custody" in host.waived
         name = (host.index, found.source, found.letter.id)
-        require(name not in self._read, "a letter is read once", host.name, found.letter.id)
+        is_new = name not in self._read or waive(self.reached, Waiver.LOST_LETTERS, has_lost_disk)
+        require(is_new, "a letter is read once", host.name, found.letter.id)
         self._read.add(name)
         if not found.letter.stream:
             return
         stream = (host.index, found.source, found.letter.stream)
         of = found.letter.number
         rises = of > self._last.get(stream, 0)
+        rises = rises or waive(self.reached, Waiver.LOST_LETTERS, has_lost_disk)
         require(rises, "the letters of a stream are read in order", host.name, *stream, of)
         self._last[stream] = of

@@ -6,33 +6,31 @@ may have anything left in it.
 
 from __future__ import annotations
 
+from collections import Counter
+
 import networkx as nx
 from msgspec.structs import replace
 
 from meshd.contacts.plan import Contact
 from meshd.core import Started
-from meshd.forwarding.echo import PONG_PORT
-from meshd.forwarding.forwarder import REPORT_PORT
 from meshd.forwarding.neighbours import HANDSHAKE_NS
-from meshd.jobs.replicator import GUARD_PORT
 from meshd.jobs.states import JobStatus, JobView
 from meshd.node import Node
-from meshd.routing.peer_lookups import LOOKUP_PORT
-from protocols.features import MODEL, STREAM_PORT
-from protocols.forward import Packet
+from protocols.features import MODEL
 from protocols.record import Beacon, LinkState, Presence, Statement, kind_of
 from protocols.types import MICROSECOND, SECOND, Duration, Instant, NodeId, PacketId
-from protocols.zones import ZONE_PORT
 from sim.engine.host import Host
 from sim.engine.identity import modelled_verifier
-from sim.engine.modelled_shards import expected_outputs
 from sim.engine.random_streams import random_stream
 from sim.engine.simulator import Simulator
 from sim.invariants.bounds import check_running_sums
 from sim.invariants.invariant import require
+from sim.invariants.leftovers import Leftovers
 from sim.invariants.packets import count_packets
+from sim.invariants.survival import JobSurvival
+from sim.invariants.waivers import Waiver, waive
 from sim.outcomes.outcome import LetterOutcome
-from sim.outcomes.recorder import JobLog, OutcomeRecorder, job_view
+from sim.outcomes.recorder import OutcomeRecorder
 
 SLACK_NS = 2 * SECOND
 """Margin at both ends of a contact, within which its link need not be up or usable for routes."""
@@ -44,51 +42,45 @@ News of an additional path is delayed by two seconds at every hop, and the longe
 eleven hops.
 """
 
-LATTICE_PORTS = (ZONE_PORT, LOOKUP_PORT, PONG_PORT, REPORT_PORT)
-"""The ports of a lattice's periodic roll calls and lookups, and of the answers to them."""
 
-
-def check_liveness(simulator: Simulator, recorder: OutcomeRecorder) -> None:
+def check_liveness(simulator: Simulator, recorder: OutcomeRecorder, reached: Counter[str]) -> None:
     """Check that the mesh has fully recovered: links, membership, routes, queues, letters and jobs.
+
+    If a link state is still spreading, the simulation first runs on until it has reached all nodes.
+
+    Args:
+        reached: The run's coverage counters, in which waivers are counted.
 
     Raises:
         Violation: For the first property that does not hold.
     """
     for host in simulator.hosts.values():
-        require(
-            host.node is not None
-            or host.incarnation == 0
-            or host.is_dormant
-            or host.name in simulator.destroyed,
-            "every crashed node has restarted",
-            host.name,
-        )
-    living = living_hosts(simulator)
-    graph = _links(simulator, living)
-    if any(host.config.lattice for host in living):
-        _neighbourhoods(simulator, graph)
+        is_down = host.node is None and host.incarnation > 0 and not host.is_dormant
+        is_lost = host.name in simulator.destroyed
+        require(not is_down or is_lost, "every crashed node has restarted", host.name)
+    if any(host.config.lattice for host in living_hosts(simulator)):
+        _neighbourhoods(simulator, _links(simulator, living_hosts(simulator)), reached)
     else:
-        for component in sorted(nx.strongly_connected_components(graph), key=min):
-            names = sorted(component)
-            hosts = [simulator.host(name) for name in names]
-            _members(hosts, simulator.now - NEWS_NS)
-            if _is_link_state_spreading(hosts, simulator.now - NEWS_NS):
-                continue
+        graph = _await_link_states(simulator, reached)
+        for names in _components(graph):
+            _members([simulator.host(name) for name in names], simulator.now - NEWS_NS)
             for name in names:
                 _routes(simulator, graph, name, names)
-    for host in living:
-        _check_drained(simulator, host)
+    survival = JobSurvival(simulator, recorder, reached)
+    without_majority = survival.jobs_without_majority()
+    for log in recorder.jobs.values():
+        if log.reports["accepted"]:
+            survival.check(log, has_majority=log.job not in without_majority)
+    leftovers = Leftovers(simulator, reached, without_majority)
+    for host in living_hosts(simulator):
+        leftovers.check(host)
         check_running_sums(host)
         _check_recoverable(simulator, host)
     counts = count_packets(recorder, simulator.hosts.values())
     require(counts["held"] == 0, "no packet is held forever", counts)
     for name, letter in recorder.letters.items():
         if name in recorder.kept_letters:
-            _delivered(simulator, name, letter)
-    for log in recorder.jobs.values():
-        if log.reports["accepted"]:
-            view = job_view(living, log.job, log.node)
-            _done(simulator, view, log, log.job in recorder.falsified)
+            _delivered(simulator, reached, name, letter)
 
 
 def living_hosts(simulator: Simulator) -> list[Host]:
@@ -236,6 +228,24 @@ def _members(hosts: list[Host], lately: Instant) -> None:
             require(level, "gossip has converged", host.name, *key, held.get(key), sequence)
 
 
+def _await_link_states(simulator: Simulator, reached: Counter[str]) -> nx.DiGraph:
+    """Run on until connected nodes agree on all link states, and return the graph of the links."""
+    give_up_at = simulator.now + NEWS_NS
+    while True:
+        graph = _links(simulator, living_hosts(simulator))
+        groups = ([simulator.host(name) for name in names] for names in _components(graph))
+        if not any(_is_link_state_spreading(hosts, simulator.now - NEWS_NS) for hosts in groups):
+            return graph
+        require(simulator.now < give_up_at, "a link state reaches all connected nodes")
+        reached["the check of routes waited for a link state"] += 1
+        simulator.run_for(SECOND)
+
+
+def _components(graph: nx.DiGraph) -> list[list[str]]:
+    """Return the sorted names of each group of nodes that can all reach each other."""
+    return sorted(sorted(component) for component in nx.strongly_connected_components(graph))
+
+
 def _is_link_state_spreading(hosts: list[Host], lately: Instant) -> bool:
     """Return whether some hosts still lack a recent link state, so that their routes may differ."""
     authors = {host.id for host in hosts}
@@ -252,7 +262,7 @@ def _is_link_state_spreading(hosts: list[Host], lately: Instant) -> bool:
     return len(held) > 1
 
 
-def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph) -> None:
+def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph, reached: Counter[str]) -> None:
     """Check that each satellite of a lattice knows those in its neighbourhood, and can reach them.
 
     Links that have only just come up do not count, because gossip is still crossing them.
@@ -272,7 +282,9 @@ def _neighbourhoods(simulator: Simulator, graph: nx.DiGraph) -> None:
             known = router.members.get(other.id)
             # No digest in a lattice shows a liar the false presence that it has signed itself.
             is_liar = "presence" in other.waived
-            is_known = known is not None and (is_liar or known.presence == other.presence)
+            is_known = known is not None and (
+                known.presence == other.presence or waive(reached, Waiver.LYING_NODE, is_liar)
+            )
             require(is_known, "every node knows its neighbourhood", name, near)
             way = router.predict(host.id, other.id, simulator.now)
             require(way is not None, "every reachable node has a route", name, near)
@@ -328,65 +340,23 @@ def _walk(simulator: Simulator, host: Host, to: NodeId, hops_max: int) -> None:
         met.append(host.name)
 
 
-# --- leftover state ---------------------------------------------------------------------------
+# --- letters and stored state -----------------------------------------------------------------
 
 
-def _check_drained(simulator: Simulator, host: Host) -> None:
-    """Check that a node has no packets, letters, fetches, services, shards or pins left over."""
-    node = _node(host)
-    held = [each for each in node.forwarder.view() if not _is_routine(simulator, host, each.packet)]
-    require(not held, "no packet remains in custody", host.name, held[:1])
-    letters = node.letters.outbox.view()
-    require(not letters, "no letter is retried forever", host.name, letters[:1])
-    # A database rollback forgets letters that were acknowledged, so it leaves gaps in streams.
-    rolled_back = {one.id for one in simulator.hosts.values() if "custody" in one.waived}
-    early = [
-        kept
-        for kept in node.letters.mailbox.out_of_order()
-        if not {host.id, kept.source} & rolled_back
-    ]
-    require(not early, "no out-of-order letter waits forever", host.name, early[:1])
-    require(not node.blobs.view(), "no fetch runs forever", host.name, node.blobs.view())
-    # A rollback also loses a service's latest state, and the older state has been released.
-    going = [service.name for service in node.services.view() if not service.row.stopped]
-    require(
-        not going or "results" in host.waived, "a service completes all its turns", host.name, going
-    )
-    shards = node.scheduler.runner.view()
-    require(not shards, "no shard is held forever", host.name, shards[:1])
-    rows = [cid for row in node.scheduler.sink.rows.values() for cid in row.cids]
-    if any("jobs" in one.waived for one in simulator.hosts.values()):
-        # A leader that has forgotten a job never ends it, so replicas keep it until it expires.
-        rows += [cid for replica in node.scheduler.replicator.live.values() for cid in replica.kept]
-    for service in node.services.view():
-        rows += () if service.row.stopped else service.row.spec.cids
-    for cid, wants in sorted(node.blobs.pins.counts.items()):
-        counted = wants == rows.count(cid) or cid in host.model_blobs
-        require(counted, "a blob's pin count matches its references", host.name, cid, wants)
-    require(not node.scheduler.view().results_awaited, "no result is awaited forever", host.name)
-
-
-def _is_routine(simulator: Simulator, host: Host, packet: Packet) -> bool:
-    """Return whether a packet belongs to traffic that never ends, and so may be on its way."""
-    if packet.port == STREAM_PORT:  # The streams of a served model never fall silent.
-        return True
-    if simulator.now > packet.expires_at + SLACK_NS:
-        return False
-    if packet.port == GUARD_PORT:  # Guardians keep looking for a leader that has forgotten a job.
-        return any("jobs" in one.waived for one in simulator.hosts.values())
-    return host.config.lattice is not None and packet.port in LATTICE_PORTS
-
-
-def _delivered(simulator: Simulator, name: PacketId, letter: LetterOutcome) -> None:
+def _delivered(
+    simulator: Simulator, reached: Counter[str], name: PacketId, letter: LetterOutcome
+) -> None:
     """Check that a letter which its sender stored has arrived, and is known to its receiver."""
     sender = simulator.host(letter.source)
     receiver = simulator.host(letter.destination)
-    if "custody" in sender.waived | receiver.waived:
-        return
-    there = _node(receiver).letters.mailbox.knows(sender.id, name)
+    if not simulator.revoked.isdisjoint((sender.name, receiver.name)):
+        return  # The mesh has been told to carry nothing for a revoked node.
+    there = receiver.node is not None and receiver.node.letters.mailbox.knows(sender.id, name)
     # The state stays "sending" if the sender crashed between deleting the row and reporting.
     reported = letter.state in ("ok", "sending")
-    require(there and reported, "a stored letter is delivered", letter, there)
+    has_lost_disk = "custody" in sender.waived | receiver.waived
+    is_fine = (there and reported) or waive(reached, Waiver.LOST_LETTERS, has_lost_disk)
+    require(is_fine, "a stored letter is delivered", letter, there)
 
 
 def _check_recoverable(simulator: Simulator, host: Host) -> None:
@@ -417,57 +387,3 @@ def _durable_state(view: JobView) -> object:
     if view.row.status is JobStatus.COMPLETED:
         return view.row, view.shards
     return view.row, [shard.row.epoch for shard in view.shards]
-
-
-def _done(simulator: Simulator, view: JobView | None, log: JobLog, falsified: bool) -> None:
-    """Check that an accepted job has completed, and that its sink has the correct results.
-
-    Args:
-        falsified: Whether a shard returned a wrong result. If so, only verified shards are checked.
-    """
-    owner = simulator.host_of(log.node)
-    name = log.job
-    assert owner is not None
-    if "jobs" in owner.waived or log.is_forgotten:
-        return
-    require(view is not None, "no accepted job is lost", name)
-    assert view is not None
-    require(view.row.status is not JobStatus.RUNNING, "an accepted job ends", name, view)
-    if view.row.status is JobStatus.CANCELLED and log.is_cancel_requested:
-        return
-    if view.row.status is not JobStatus.COMPLETED:
-        disk = any("disk" in host.waived for host in simulator.hosts.values())
-        require(disk, "an accepted job is completed", name, view.row.code, view)
-        return
-    sink = simulator.host_of(view.sink)
-    assert sink is not None
-    equivalents = simulator.recorder.equivalents
-    unchecked = _unchecked(view) if falsified else set()
-    results = sink.node.scheduler.sink.view().get(view.job, {}) if sink.node else {}
-    taken = {taken for shard in view.row.spec.shards for taken in shard.takes}
-    for shard, expected in zip(
-        view.shards[: view.size], expected_outputs(view.row.spec), strict=True
-    ):
-        # An intermediate shard may end without an output, once its consumers are delivered.
-        if shard.index in taken or shard.index in unchecked:
-            continue
-        output = shard.row.output
-        right = output is not None and equivalents.get(output, output) == expected
-        require(right, "a result is correct for its inputs", name, shard)
-        if "results" in sink.waived:
-            continue
-        kept = results.get(shard.index)
-        require(kept is not None, "every result is at its sink", name, shard.index)
-        assert kept is not None
-        require(kept.output == output, "one shard has one result", name, shard.index)
-        whole = sink.blobs.get(kept.output) is not None
-        require(whole, "every result's blob is stored at its sink", name, shard.index)
-
-
-def _unchecked(view: JobView) -> set[int]:
-    """Return the shards whose results were not verified by a copy, and all that depend on them."""
-    found: set[int] = set()
-    for index, shard in enumerate(view.row.spec.shards):
-        if index not in view.row.copies or found.intersection(shard.takes):
-            found.add(index)
-    return found

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 
 from meshd.core import (
     CloseLink,
@@ -21,6 +21,7 @@ from protocols.record import Verifier
 from protocols.types import SECOND, Instant, LinkId, NodeId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, require
+from sim.invariants.waivers import Waiver, waive
 
 LATELY_NS = 60 * SECOND
 """Maximum age of the restart or link failure that may justify declaring a live node dead."""
@@ -105,23 +106,33 @@ class DetectorAccuracy(Invariant):
         node = NodeId(str(note.fields["node"]))
         self.reached["a node was held for gone"] += 1
         assert host.node is not None
-        judges = host.node.membership.accusers(node)
-        if node in self._down or host.clock is not None or judges & self._liars:
+        if node in self._down:
             return
         lately = local_time - self._trouble.get(node, -LATELY_NS) < LATELY_NS
+        reachable = node in self._reachable_from(host, local_time, self._ends)
+        if (lately and not reachable) or self._is_excused(host, node):
+            return
         require(
             lately, "no node is declared dead because of a planned contact gap", host.name, node
         )
-        reachable = node in self._reachable_from(host, local_time)
-        require(not reachable, "no reachable node is declared dead", host.name, node)
+        is_hidden = "neighbourhood" in host.waived and node not in self._reachable_from(
+            host, local_time, host.node.router.members
+        )
+        is_fair = waive(self.reached, Waiver.DORMANT_SITES, is_hidden)
+        require(is_fair, "no reachable node is declared dead", host.name, node)
 
-    def _reachable_from(self, host: Host, local_time: Instant) -> set[NodeId]:
-        """Return the nodes reachable from a host over links that have been up for over `OLD_NS`.
-
-        If the simulation hides a part of the host's neighbourhood from it, that part is left out.
-        """
+    def _is_excused(self, host: Host, node: NodeId) -> bool:
+        """Return whether a host's verdict on a node rests on a wrong clock or on a liar's word."""
         assert host.node is not None
-        known = host.node.router.members if "neighbourhood" in host.waived else self._ends
+        is_deceived = not self._liars.isdisjoint(host.node.membership.accusers(node))
+        return waive(self.reached, Waiver.WRONG_CLOCK, host.clock is not None) or waive(
+            self.reached, Waiver.LYING_NODE, is_deceived
+        )
+
+    def _reachable_from(
+        self, host: Host, local_time: Instant, known: Container[NodeId]
+    ) -> set[NodeId]:
+        """Return the `known` nodes that a host reaches over links that are older than `OLD_NS`."""
         found = {host.id}
         edge = [host.id]
         while edge:

@@ -21,6 +21,8 @@ class OutagePlanning(Invariant):
     It reads the schedules from each node's gossip table, not from the machine that acts on them.
     """
 
+    sees_heartbeats = False
+
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._suspected: dict[NodeId, set[str]] = {}

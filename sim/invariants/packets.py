@@ -18,6 +18,7 @@ from protocols.types import Instant, LinkId, NodeId, PacketId
 from sim.engine.host import Host
 from sim.invariants.encryption import plain_text_of
 from sim.invariants.invariant import Invariant, require
+from sim.invariants.waivers import Waiver, waive
 from sim.outcomes.recorder import OutcomeRecorder, packets_held_at
 
 PACKET_TAGS = (b"\xa6packet", b"\xa6routed")
@@ -36,6 +37,8 @@ class ForwardingRules(Invariant):
     A packet must be sent before it expires, during a contact, with an unchanged priority and with
     its hop count increased by one.
     """
+
+    sees_heartbeats = False
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
@@ -142,6 +145,8 @@ class CustodyConservation(Invariant):
     a relay's disk when the relay acknowledges it, and must be restored after a restart.
     """
 
+    sees_heartbeats = False
+
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._held: dict[int, dict[Key, Instant]] = {}
@@ -176,8 +181,7 @@ class CustodyConservation(Invariant):
             self._custodians[key[0]] += 1
             self._taken(host, held[key].packet)
         gone = [key for key in before if key not in held]
-        if isinstance(event, Started) and "custody" in host.waived:
-            self._settled.update(packet for packet, _ in gone)
+        has_lost_disk = isinstance(event, Started) and "custody" in host.waived
         for key in gone:
             self.reached["a packet was held for more than 5 s"] += (
                 local_time - before[key] > LONG_NS
@@ -185,6 +189,9 @@ class CustodyConservation(Invariant):
             del before[key]
             self._custodians[key[0]] -= 1
             safe = self._custodians[key[0]] > 0 or self._is_settled(key[0])
+            safe = safe or waive(self.reached, Waiver.LOST_PACKETS, has_lost_disk)
+            if has_lost_disk:  # Any other copy may be dropped on an acknowledgement from here.
+                self._settled.add(key[0])
             require(
                 safe, "a packet stays in custody until delivered or dropped", host.name, key, event
             )
@@ -260,6 +267,8 @@ class SourceAuthenticity(Invariant):
     The invariant records a hash of each packet as it leaves its true source, so it recognises
     forgeries without any key.
     """
+
+    sees_heartbeats = False
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)

@@ -22,10 +22,13 @@ from protocols.types import Instant, NodeId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, require
 from sim.invariants.packets import message_tag
+from sim.invariants.waivers import Waiver, waive
 
 
 class RecordMonotonicity(Invariant):
     """Checks that each author's sequence numbers only increase, and that statements are signed."""
+
+    sees_heartbeats = False
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
@@ -58,15 +61,20 @@ class RecordMonotonicity(Invariant):
         promised = int(host.rows.get(SEQUENCE_ROW, b"0"))
         for record in message.records:
             said = decode_entry(record).statement
-            if said.author != host.id or "sequence" in host.waived:
+            if said.author != host.id:
                 continue
+            has_lost_disk = "sequence" in host.waived
             number = said.sequence
-            reserved = number <= promised
+            reserved = number <= promised or self._is_excused(has_lost_disk)
             require(reserved, "a sequence number is reserved on disk before use", host.name, number)
             same = (
                 self._statements.setdefault((host.id, number), record.statement) == record.statement
             )
+            same = same or self._is_excused(has_lost_disk)
             require(same, "no sequence number is used twice", host.name, number)
+
+    def _is_excused(self, has_lost_disk: bool) -> bool:
+        return waive(self.reached, Waiver.LOST_SEQUENCE, has_lost_disk)
 
     def _excluded(self, host: Host) -> None:
         """Forget the sequence numbers of the statements that a host dropped after a revocation.
@@ -95,7 +103,7 @@ class RecordMonotonicity(Invariant):
             sequence = entry.statement.sequence
             place = (host.index, host.incarnation, said.tag)
             last = self._seen.get(place, 0)
-            risen = sequence >= last or statement.author in self._forgiven
+            risen = sequence >= last or self._is_excused(statement.author in self._forgiven)
             require(
                 risen, "a stored sequence number never decreases", host.name, said.key, sequence
             )
@@ -118,6 +126,8 @@ class RecordAuthorization(Invariant):
     The check applies only to meshes with operators. It implements section 4 of the protocol
     directly, independently of `meshd.trust`.
     """
+
+    sees_heartbeats = False
 
     def after_event(
         self,

@@ -13,8 +13,10 @@ from meshd.replication.state import StateVersion
 from protocols import LinkMessage
 from protocols.record import Verifier
 from protocols.types import Instant, JobId, NodeId
+from sim.engine.disk_loss import DiskLoss
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, require
+from sim.invariants.waivers import JobAmnesia
 
 Group: TypeAlias = tuple[JobId, bytes | None]
 """A Raft group, as its job's id and first row. Different jobs may have the same id."""
@@ -26,13 +28,14 @@ class ReplicationSafety(Invariant):
     The reference value of a row is the one held by the first leader that knew it to be committed.
     """
 
+    sees_heartbeats = False
+
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
         self._seen: dict[tuple[int, JobId], tuple[StateVersion, int]] = {}
         self._leaders: dict[tuple[Group, int], NodeId] = {}
         self._settled: dict[Group, dict[str, tuple[StateVersion, bytes]]] = {}
-        self._forgetful: set[NodeId] = set()
-        """Nodes whose disk was rolled back. Groups in which such a node votes are not checked."""
+        self._amnesia = JobAmnesia(reached)
 
     def after_event(
         self,
@@ -43,8 +46,6 @@ class ReplicationSafety(Invariant):
         local_time: Instant,
     ) -> None:
         assert host.node is not None
-        if "jobs" in host.waived:
-            self._forgetful.add(host.id)
         for name, replica in host.node.scheduler.view().replicas.items():
             head = replica.raft.hard_state
             key = (host.index, name)
@@ -52,19 +53,22 @@ class ReplicationSafety(Invariant):
             if self._seen.get(key) == seen or not replica.raft.is_leader:
                 continue
             self._seen[key] = seen
-            if not self._forgetful.intersection(head.voters):
-                self._leads(host, name, replica.raft)
+            self._leads(host, name, replica.raft)
+
+    def on_disk_lost(self, host: Host, loss: DiskLoss) -> None:
+        self._amnesia.record(loss)
 
     def _leads(self, host: Host, name: JobId, register: RaftNode) -> None:
         held = register.hard_state.held
         group = (name, register.rows.get(f"{JOB_KEY}0"))
         leader = self._leaders.setdefault((group, held.term), host.id)
-        require(leader == host.id, "each term of a job has one leader", name, held, host.name)
+        is_sole = leader == host.id or self._amnesia.excuses(name)
+        require(is_sole, "each term of a job has one leader", name, held, host.name)
         if not register.is_committed:
             return
         known = self._settled.setdefault(group, {})
         for key, (since, value) in known.items():
-            kept = since > held or register.rows.get(key) == value
+            kept = since > held or register.rows.get(key) == value or self._amnesia.excuses(name)
             require(kept, "a committed row never changes", host.name, name, key, held)
         for key, value in register.rows.items():
             known.setdefault(key, (held, value))

@@ -178,6 +178,8 @@ class JobLog:
     steps: list[tuple[Instant, ReportJob]] = field(default_factory=list)
     """The job's first `STEPS_MAX` progress reports, each with its time."""
     ended_at: Instant | None = None
+    durable_among: int = 0
+    """Number of guardians that the job should have if it was acknowledged as durable, else 0."""
     is_cancel_requested: bool = False
     """Whether a client has asked the job's coordinator to cancel it."""
     is_forgotten: bool = False

@@ -1,0 +1,46 @@
+"""The record of what a node's disk has lost in a rollback, a wipe or the loss of the node."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+from meshd.jobs.replicator import GUARD_ROW
+from meshd.jobs.states import JOB_ROW, SHARD_ROW
+from meshd.replication.raft import HEAD_KEY
+from meshd.replication.state import HardState, hard_states
+from protocols.types import JobId, NodeId
+
+
+@dataclass(frozen=True, slots=True)
+class DiskLoss:
+    """One loss of durable rows at one node."""
+
+    node: NodeId
+    rows: dict[str, bytes]
+    """The rows that vanished or went back to an older value, with the values that were lost."""
+    jobs: frozenset[JobId]
+    """The jobs of which the node lost rows as a coordinator or guardian."""
+    stale_jobs: frozenset[JobId]
+    """Those of `jobs` of which the node still has an older state."""
+
+    @classmethod
+    def from_rows(
+        cls, node: NodeId, before: Mapping[str, bytes], after: Mapping[str, bytes]
+    ) -> DiskLoss:
+        """Compare the rows of a node's disk before and after a fault."""
+        rows = {key: value for key, value in before.items() if after.get(key) != value}
+        jobs = jobs_in(rows)
+        return cls(node, rows, jobs, jobs & jobs_in(after))
+
+
+def jobs_in(keys: Iterable[str]) -> frozenset[JobId]:
+    """Return the jobs whose coordinator or guardian stores rows with these keys."""
+    prefixes = (GUARD_ROW, JOB_ROW, SHARD_ROW)
+    return frozenset(JobId(key.split("/")[1]) for key in keys if key.startswith(prefixes))
+
+
+def raft_state_in(rows: Mapping[str, bytes], job: JobId) -> HardState:
+    """Return the Raft state of a job in a node's rows, which is empty if they have none."""
+    row = rows.get(f"{GUARD_ROW}{job}/{HEAD_KEY}")
+    return HardState() if row is None else hard_states.decode(row)

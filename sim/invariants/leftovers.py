@@ -1,0 +1,130 @@
+"""The liveness property that a node which has recovered from all faults has nothing left to do."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+
+from meshd.forwarding.echo import PONG_PORT
+from meshd.forwarding.forwarder import REPORT_PORT
+from meshd.node import Node
+from meshd.routing.peer_lookups import LOOKUP_PORT
+from protocols.features import STREAM_PORT
+from protocols.forward import Packet
+from protocols.types import SECOND, JobId, NodeId
+from protocols.zones import ZONE_PORT
+from sim.engine.host import Host
+from sim.engine.simulator import Simulator
+from sim.invariants.invariant import require
+from sim.invariants.waivers import Waiver, waive
+
+EXPIRY_SLACK_NS = 2 * SECOND
+"""Time after its expiry by which a packet must have been dropped."""
+
+LATTICE_PORTS = (ZONE_PORT, LOOKUP_PORT, PONG_PORT, REPORT_PORT)
+"""The ports of a lattice's periodic roll calls and lookups, and of the answers to them."""
+
+
+class Leftovers:
+    """Checks that nodes have no packets, letters, fetches, services, shards or pins left over.
+
+    What is addressed to a node that is gone for good may stay until it expires, because no node can
+    know that the loss is permanent.
+
+    Args:
+        without_majority: The jobs that may be stuck, since a majority of their guardians is lost.
+    """
+
+    def __init__(
+        self, simulator: Simulator, reached: Counter[str], without_majority: set[JobId]
+    ) -> None:
+        self._simulator = simulator
+        self._reached = reached
+        self._without_majority = without_majority
+        self._gone = {simulator.hosts[name].id for name in simulator.destroyed | simulator.revoked}
+
+    def check(self, host: Host) -> None:
+        node = host.node
+        assert node is not None
+        packets = (custody.packet for custody in node.forwarder.view())
+        held = [packet for packet in packets if not self._is_routine(host, packet)]
+        self._require_none(
+            [packet for packet in held if not self._is_for_stuck_job(packet)],
+            "no packet remains in custody",
+            host,
+        )
+        self._check_letters(host, node)
+        self._check_work(host, node)
+        self._check_pins(host, node)
+
+    def _is_routine(self, host: Host, packet: Packet) -> bool:
+        """Return whether a packet belongs to traffic that never ends, and so may be on its way."""
+        if packet.port == STREAM_PORT:  # The streams of a served model never fall silent.
+            return True
+        if self._simulator.now > packet.expires_at + EXPIRY_SLACK_NS:
+            return False
+        is_periodic = host.config.lattice is not None and packet.port in LATTICE_PORTS
+        return is_periodic or packet.destination in self._gone
+
+    def _is_for_stuck_job(self, packet: Packet) -> bool:
+        """Return whether one of a packet's ends still works on a job that has lost its majority."""
+        is_alive = self._simulator.now <= packet.expires_at + EXPIRY_SLACK_NS
+        is_stuck = self._has_stuck_job(packet.source) or self._has_stuck_job(packet.destination)
+        return waive(self._reached, Waiver.LOST_MAJORITY, is_alive and is_stuck)
+
+    def _has_stuck_job(self, node: NodeId) -> bool:
+        host = self._simulator.host_of(node)
+        if host is None or host.node is None:
+            return False
+        scheduler = host.node.scheduler
+        jobs = {*scheduler.replicator.live, *(job for job, _, _ in scheduler.runner.held)}
+        return not self._without_majority.isdisjoint(jobs)
+
+    def _check_letters(self, host: Host, node: Node) -> None:
+        letters = [
+            each for each in node.letters.outbox.view() if each.posted.destination not in self._gone
+        ]
+        self._require_none(letters, "no letter is retried forever", host)
+        # A lost disk forgets letters that were acknowledged, so it leaves gaps in streams.
+        forgetful = {loss.node for loss in self._simulator.disk_losses} | self._gone
+        early = [
+            kept
+            for kept in node.letters.mailbox.out_of_order()
+            if not waive(
+                self._reached, Waiver.LOST_LETTERS, bool({host.id, kept.source} & forgetful)
+            )
+        ]
+        self._require_none(early, "no out-of-order letter waits forever", host)
+
+    def _check_work(self, host: Host, node: Node) -> None:
+        fetches = node.blobs.view()
+        if fetches and not waive(self._reached, Waiver.LOST_MAJORITY, self._has_stuck_job(host.id)):
+            self._require_none(fetches, "no fetch runs forever", host)
+        # A rollback loses a service's latest state, and the older state has been released.
+        going = [service.name for service in node.services.view() if not service.row.stopped]
+        if going and not waive(self._reached, Waiver.LOST_SERVICE, "results" in host.waived):
+            self._require_none(going, "a service completes all its turns", host)
+        shards = [lease for lease in node.scheduler.runner.held if not self._is_stuck(lease[0])]
+        self._require_none(shards, "no shard is held forever", host)
+        awaited = list(node.scheduler.sink.expected)
+        self._require_none(awaited, "no result is awaited forever", host)
+
+    def _check_pins(self, host: Host, node: Node) -> None:
+        scheduler = node.scheduler
+        wanted = Counter(cid for row in scheduler.sink.rows.values() for cid in row.cids)
+        for service in node.services.view():
+            wanted.update(() if service.row.stopped else service.row.spec.cids)
+        for cid, count in sorted(node.blobs.pins.counts.items()):
+            is_counted = count == wanted[cid] or cid in host.model_blobs
+            # The nodes of a job that cannot end keep its blobs until it expires.
+            is_fine = is_counted or waive(
+                self._reached, Waiver.LOST_MAJORITY, self._has_stuck_job(host.id)
+            )
+            require(is_fine, "a blob's pin count matches its references", host.name, cid, count)
+
+    def _is_stuck(self, job: JobId) -> bool:
+        return waive(self._reached, Waiver.LOST_MAJORITY, job in self._without_majority)
+
+    @staticmethod
+    def _require_none(items: Sequence[object], invariant: str, host: Host) -> None:
+        require(not items, invariant, host.name, items[:1])

@@ -1,0 +1,178 @@
+"""The promise that an accepted job survives lost nodes and disks, and ends with correct results.
+
+A job must complete if either of these holds, and no waiver applies to it then:
+
+- A majority of its present guardians has survived. A guardian has survived unless it was destroyed
+  or revoked, or its disk has lost a state of the job and has not caught up since.
+- It was acknowledged as durable, and fewer than half as many nodes as it should have guardians have
+  lost it since.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from meshd.jobs.replicated_rows import JOB_KEY, job_row_from
+from meshd.jobs.replicator import GUARD_ROW
+from meshd.jobs.states import RESULT_ROW, JobStatus, JobView
+from meshd.replication.state import END_KEY, NO_STATE, StateVersion
+from protocols.types import Cid, JobId, NodeId
+from sim.engine.disk_loss import jobs_in, raft_state_in
+from sim.engine.host import Host
+from sim.engine.modelled_shards import expected_outputs
+from sim.engine.simulator import Simulator
+from sim.invariants.invariant import require
+from sim.invariants.waivers import Waiver, waive
+from sim.outcomes.recorder import JobLog, OutcomeRecorder, job_view
+
+REVOKED = "revoked"
+"""The code with which a job is cancelled if the certificate of its origin is revoked."""
+
+
+class JobSurvival:
+    """Checks the outcome of each accepted job after a mesh has recovered from its faults."""
+
+    def __init__(
+        self, simulator: Simulator, recorder: OutcomeRecorder, reached: Counter[str]
+    ) -> None:
+        self._simulator = simulator
+        self._recorder = recorder
+        self._reached = reached
+        self._gone = {simulator.hosts[name].id for name in simulator.destroyed | simulator.revoked}
+        self._remaining = [host for host in simulator.hosts.values() if host.id not in self._gone]
+
+    def jobs_without_majority(self) -> set[JobId]:
+        """Return the jobs, including the turns of services, whose survival is not promised."""
+        simulator = self._simulator
+        if not simulator.disk_losses and not self._gone:
+            return set()
+        jobs = {job for loss in simulator.disk_losses for job in loss.jobs}
+        jobs.update(job for host in simulator.hosts.values() for job in jobs_in(host.rows))
+        return {job for job in sorted(jobs) if not self._is_promised(job)}
+
+    def _is_promised(self, job: JobId) -> bool:
+        lost = self._lost_states(job)
+        logs = [log for log in self._recorder.jobs.values() if log.job == job]
+        if any(2 * len(lost) < log.durable_among for log in logs):
+            return True
+        intact = [
+            host
+            for host in self._remaining
+            if host.id not in lost or NO_STATE < lost[host.id] <= raft_state_in(host.rows, job).held
+        ]
+        states = {host.id: raft_state_in(host.rows, job) for host in intact}
+        newest = max(states.values(), key=lambda state: state.held, default=None)
+        if newest is None or not newest.members:
+            return not lost
+        if not lost and self._gone.isdisjoint(newest.voters):
+            return True
+        since = min((log.at for log in logs), default=0)
+        # A guardian that never received the job may vote only if it has not restarted.
+        restarted = {name for at, _, name in self._recorder.lives if at >= since}
+        voters = [host for host in intact if states[host.id].members or host.name not in restarted]
+        has_files = any(_has_files(host, job) for host in intact if host.id in newest.voters)
+        return has_files and newest.is_majority({host.id for host in voters})
+
+    def _lost_states(self, job: JobId) -> dict[NodeId, StateVersion]:
+        """Return the newest Raft state of a job that each node has lost, or taken out of reach."""
+        lost: dict[NodeId, StateVersion] = {}
+        for loss in self._simulator.disk_losses:
+            if job in loss.jobs:
+                held = raft_state_in(loss.rows, job).held
+                lost[loss.node] = max(held, lost.get(loss.node, NO_STATE))
+        for host in self._simulator.hosts.values():
+            if host.id in self._gone and job in jobs_in(host.rows):
+                lost.setdefault(host.id, NO_STATE)
+        return lost
+
+    # --- outcomes -------------------------------------------------------------------------------
+
+    def check(self, log: JobLog, *, has_majority: bool) -> None:
+        """Check that an accepted job has ended as it should, and that its results are correct."""
+        view = job_view(self._remaining, log.job, log.node)
+        if view is None and log.is_forgotten:
+            return
+        is_over = view is not None and view.row.status is not JobStatus.RUNNING
+        if not is_over and waive(self._reached, Waiver.LOST_MAJORITY, not has_majority):
+            return
+        require(view is not None, "no accepted job is lost", log.job)
+        assert view is not None
+        require(is_over, "an accepted job ends", log.job, view)
+        if view.row.status is JobStatus.COMPLETED:
+            self._check_results(view, log)
+            return
+        is_revoked = self._simulator.name_of(log.node) in self._simulator.revoked
+        is_asked = log.is_cancel_requested or (is_revoked and view.row.code == REVOKED)
+        was_full = any("disk" in host.waived for host in self._simulator.hosts.values())
+        is_explained = (
+            (view.row.status is JobStatus.CANCELLED and is_asked)
+            or waive(self._reached, Waiver.LOST_MAJORITY, not has_majority)
+            or waive(self._reached, Waiver.FULL_DISK, was_full)
+        )
+        require(is_explained, "an accepted job is completed", log.job, view.row.code, view)
+
+    def _check_results(self, view: JobView, log: JobLog) -> None:
+        is_falsified = any(
+            view.job.partition("~")[0] == job.partition("~")[0] for job in self._recorder.falsified
+        )
+        unchecked = _unchecked(view) if is_falsified else set()
+        taken = {taken for shard in view.row.spec.shards for taken in shard.takes}
+        shards = view.shards[: view.size]
+        for shard, expected in zip(shards, expected_outputs(view.row.spec), strict=True):
+            # An intermediate shard may end without an output, once its consumers are delivered.
+            if shard.index in taken:
+                continue
+            output = shard.row.output
+            is_right = self._is_equivalent(output, expected) or waive(
+                self._reached, Waiver.UNVERIFIED_RESULT, shard.index in unchecked
+            )
+            require(is_right, "a result is correct for its inputs", view.job, shard)
+            if not log.is_forgotten:
+                self._check_stored(view, shard.index, expected, shard.index in unchecked)
+
+    def _check_stored(self, view: JobView, shard: int, expected: Cid, is_unchecked: bool) -> None:
+        sink = self._simulator.host_of(view.sink)
+        assert sink is not None
+        first = view.row.retry_of or view.job
+        results = {} if sink.node is None else sink.node.scheduler.sink.results_of(first)
+        kept = results.get(shard)
+        is_whole = kept is not None and sink.blobs.get(kept.output) is not None
+        if not is_whole and waive(self._reached, Waiver.LOST_RESULTS, self._has_lost(sink, first)):
+            return
+        require(kept is not None, "every result is at its sink", view.job, shard)
+        assert kept is not None
+        is_right = self._is_equivalent(kept.output, expected) or waive(
+            self._reached, Waiver.UNVERIFIED_RESULT, is_unchecked
+        )
+        require(is_right, "one shard has one result", view.job, shard)
+        require(is_whole, "every result's blob is stored at its sink", view.job, shard)
+
+    def _is_equivalent(self, output: Cid | None, expected: Cid) -> bool:
+        return output is not None and self._recorder.equivalents.get(output, output) == expected
+
+    def _has_lost(self, sink: Host, job: JobId) -> bool:
+        """Return whether a sink's disk has lost a result of any attempt at a job."""
+        prefixes = (f"{RESULT_ROW}{job}/", f"{RESULT_ROW}{job}~")
+        losses = (loss for loss in self._simulator.disk_losses if loss.node == sink.id)
+        return any(key.startswith(prefixes) for loss in losses for key in loss.rows)
+
+
+def _has_files(host: Host, job: JobId) -> bool:
+    """Return whether a guardian has the job's files, or needs none because the job has ended."""
+    prefix = f"{GUARD_ROW}{job}/"
+    rows = {
+        key.removeprefix(prefix): row for key, row in host.rows.items() if key.startswith(prefix)
+    }
+    if f"{JOB_KEY}0" not in rows:
+        return False
+    cids = () if END_KEY in rows else job_row_from(rows).spec.cids
+    return all(host.blobs.size(cid) is not None for cid in cids)
+
+
+def _unchecked(view: JobView) -> set[int]:
+    """Return the shards whose results were not verified by a copy, and all that depend on them."""
+    found: set[int] = set()
+    for index, shard in enumerate(view.row.spec.shards):
+        if index not in view.row.copies or found.intersection(shard.takes):
+            found.add(index)
+    return found
