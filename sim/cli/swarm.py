@@ -16,10 +16,15 @@ from sim.cli.options import JsonOption
 from sim.cli.output import EXIT_INTERRUPTED, EXIT_UNMET, fail, print_verdict, refuse
 from sim.fuzz.campaign import CampaignResult, run_campaign
 from sim.fuzz.generator import RECOVERY_S, generate_scenario
+from sim.fuzz.pairs import all_pairs, never_met
 from sim.fuzz.seed_run import run_scenario
 from sim.fuzz.shrinker import Shrinker
 from sim.fuzz.sometimes import SEEDS_TO_REACH_ALL, SOMETIMES, never_reached
+from sim.invariants.waivers import Waiver
 from sim.scenario.files import read_scenario, to_toml
+
+FAULTS_LISTED = 4
+"""Number of the faults that a capability never met which the text report names. JSON has all."""
 
 Seeds = Annotated[
     int, typer.Option(min=1, help="Number of seeds to run. Each seed generates one scenario.")
@@ -149,6 +154,9 @@ def _show(campaign: CampaignResult, wall_s: float, missing: tuple[str, ...]) -> 
         print_fields(sorted(campaign.faults.items()))
     print_line("sometimes (seeds that reached the state)")
     print_fields([(name, campaign.reached.get(name, 0)) for name in SOMETIMES])
+    print_line("waivers (seeds in which one excused a failed check)")
+    print_fields([(waiver.value, campaign.waivers[waiver]) for waiver in Waiver])
+    _show_pairs(never_met(campaign.pairs))
     for name in missing:
         print_verdict("never", name, good=False)
     for result in campaign.failed:
@@ -158,6 +166,19 @@ def _show(campaign: CampaignResult, wall_s: float, missing: tuple[str, ...]) -> 
         )
     if not campaign.failed and not missing:
         print_verdict("every invariant held", good=True)
+
+
+def _show_pairs(unmet: dict[str, list[str]]) -> None:
+    count = sum(map(len, unmet.values()))
+    total = sum(1 for _ in all_pairs())
+    print_line(f"pairs of capability and fault that never met: {count:,} of {total:,}")
+    if unmet:
+        print_fields([(capability, _abridged(faults)) for capability, faults in unmet.items()])
+
+
+def _abridged(faults: list[str]) -> str:
+    more = len(faults) - FAULTS_LISTED
+    return ", ".join(faults[:FAULTS_LISTED]) + (f" and {more} more" if more > 0 else "")
 
 
 def _as_json(
@@ -172,6 +193,8 @@ def _as_json(
         "faults": dict(sorted(campaign.faults.items())),
         "sometimes": {name: campaign.reached.get(name, 0) for name in SOMETIMES},
         "never": missing,
+        "waivers": {waiver.value: campaign.waivers[waiver] for waiver in Waiver},
+        "never_met": never_met(campaign.pairs),
         "failed": [
             {"seed": result.seed, "broken": result.violated, "about": result.details}
             for result in campaign.failed

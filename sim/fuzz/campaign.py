@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Future, ProcessPoolExecutor, as_completed
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from itertools import product
 
 from sim.fuzz.seed_run import SeedResult, run_seed
 
@@ -29,6 +30,10 @@ class CampaignResult:
     shapes: Counter[str] = field(default_factory=Counter)
     reached: Counter[str] = field(default_factory=Counter)
     """Number of seeds that reached each labelled state of interest."""
+    waivers: Counter[str] = field(default_factory=Counter)
+    """Number of seeds in which each waiver excused a failed check."""
+    pairs: set[tuple[str, str]] = field(default_factory=set)
+    """The (capability, fault) pairs that have occurred together in some seed."""
     checks: int = 0
     events: int = 0
     rerun: int = 0
@@ -40,6 +45,8 @@ class CampaignResult:
         self.faults.update(result.faults)
         self.shapes[result.shape] += 1
         self.reached.update(dict.fromkeys(result.reached, 1))
+        self.waivers.update(dict.fromkeys(result.waivers, 1))
+        self.pairs.update(product(result.capabilities, result.faults))
         self.checks += result.checks
         self.events += result.events
         if result.violated:

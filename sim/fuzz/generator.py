@@ -1,7 +1,7 @@
 """Generation of a random scenario from a seed: topology, workload and a subset of all faults.
 
 A new part of the generator must use its own random stream, so that the other parts of each seed's
-scenario stay the same.
+scenario stay the same, and so that it occurs independently of them.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from sim.faults.registry import (
     format_seconds,
 )
 from sim.fuzz.applications import application_actions
+from sim.fuzz.lasting import LastingFaults
 from sim.fuzz.topologies import (
     RandomTopology,
     generate_lattice_topology,
@@ -40,11 +41,8 @@ FAULTS_BEGIN_S = 10
 FAULTS_END_S = 60
 """Time at which all generated faults have ended, in seconds after the start."""
 
-LATTICE_EVERY = 16
-"""Interval between the seeds whose mesh is a lattice."""
-
-LATTICE_FIRST = 5
-"""The first seed whose mesh is a lattice. No planted bug relies on the seeds that this selects."""
+LATTICE_SHARE = 1 / 16
+"""Probability that the mesh of a seed is a lattice."""
 
 RECOVERY_S = 120
 """Time in seconds that the mesh has to recover after all faults have ended."""
@@ -68,44 +66,32 @@ def generate_scenario(seed: int) -> GeneratedScenario:
     mesh = _mesh(seed, rng, FAULTS_END_S + RECOVERY_S)
     scope = FaultScope(mesh.members, mesh.edges, FAULTS_BEGIN_S, FAULTS_END_S - 1)
     faults, timeline = _faults(rng, scope)
-    operators_rng = random_stream(seed, "operators")
-    operators = operators_rng.choice((0, 0, 1, 2))
-    if operators:
-        timeline += _lies(operators_rng, scope, CREDENTIAL_LIES, faults)
-    timeline += _lies(random_stream(seed, "deceits"), scope, IDENTITY_LIES, faults)
-    timeline += _services(random_stream(seed, "services"), mesh) + _outages(seed, scope, faults)
-    craft = random_stream(seed, "craft").choice(("none", "none", "none", mesh.craft))
-    if craft != "none":
-        timeline += _overruns(random_stream(seed, "overruns"), scope)
-        faults["slow node"] += 1
-    recovery_s = _recovery_s(mesh, timeline)
+    node, more_faults = _node_rules(seed, mesh, scope, faults)
+    timeline += more_faults
+    contact_light = f"{rng.choice((2, 5, 15))}ms"
+    link = _link_rules(rng, mesh)
+    commit = f"{rng.choice((0, 0, 2, 10, 80))}ms"
+    packets = _packets(rng, mesh)
+    letters = _letters(rng, mesh)
+    jobs = _all_jobs(seed, rng, mesh, timeline)
+    lasting = LastingFaults(mesh, scope, jobs, faults, has_operators=node.operators > 0)
+    lasting.draw(seed)
+    timeline += lasting.timeline
+    recovery_s = _recovery_s(mesh, timeline, lasting)
+    applications = [] if mesh.shape == "lattice" else application_actions(seed, scope)
     scenario = Scenario(
         name=f"swarm-{seed}",
         question="Does every invariant hold, whatever fails?",
         method=f"A {mesh.shape} of {len(mesh.members)}; {_listed(faults)}.",
         expectation=f"No invariant breaks. {recovery_s} s after the last fault all is well.",
         duration=f"{FAULTS_END_S + recovery_s}s",
-        contact_light=f"{rng.choice((2, 5, 15))}ms",
-        link=_link_rules(rng, mesh),
-        node=NodeRules(
-            commit=f"{rng.choice((0, 0, 2, 10, 80))}ms",
-            beats="frames",
-            operators=operators,
-            slots=3 if operators > 1 else 1,  # operators share a node's slots
-            craft=craft,
-            whole=mesh.whole,
-        ),
-        packets=_packets(rng, mesh),
-        letters=_letters(rng, mesh),
-        jobs=_with_checkpoints(
-            random_stream(seed, "saves"),
-            _with_verification(
-                random_stream(seed, "verify"),
-                (*_jobs(rng, mesh), *_pipelines(random_stream(seed, "stages"), mesh)),
-            ),
-        )
-        + _tiny_jobs(random_stream(seed, "bundles"), mesh, timeline),
-        timeline=(*timeline, *application_actions(seed, scope)),
+        contact_light=contact_light,
+        link=link,
+        node=replace(node, commit=commit, asleep=lasting.asleep),
+        packets=packets,
+        letters=letters,
+        jobs=tuple(lasting.jobs),
+        timeline=(*timeline, *applications),
         liveness=Liveness(f"{FAULTS_END_S}s", f"{recovery_s}s"),
         sample_every=f"{FAULTS_END_S + recovery_s}s",
         **mesh.fields,
@@ -113,20 +99,51 @@ def generate_scenario(seed: int) -> GeneratedScenario:
     return GeneratedScenario(seed, scenario, mesh.shape, faults)
 
 
-def _recovery_s(mesh: RandomTopology, timeline: list[Action]) -> int:
+def _node_rules(
+    seed: int, mesh: RandomTopology, scope: FaultScope, faults: Counter[str]
+) -> tuple[NodeRules, list[Action]]:
+    """Generate the nodes' settings, and the services and faults that have random streams of their
+    own. The faults are counted in `faults`.
+    """
+    operators_rng = random_stream(seed, "operators")
+    operators = operators_rng.choice((0, 0, 1, 2))
+    timeline = _lies(operators_rng, scope, CREDENTIAL_LIES, faults) if operators else []
+    timeline += _lies(random_stream(seed, "deceits"), scope, IDENTITY_LIES, faults)
+    timeline += _services(random_stream(seed, "services"), mesh) + _outages(seed, scope, faults)
+    craft = random_stream(seed, "craft").choice(("none", "none", "none", mesh.craft))
+    if craft != "none":
+        timeline += _overruns(random_stream(seed, "overruns"), scope)
+        faults["slow node"] += 1
+    slots = 3 if operators > 1 else 1  # operators share a node's slots
+    node = NodeRules(beats="frames", operators=operators, slots=slots, craft=craft)
+    return replace(node, whole=mesh.whole), timeline
+
+
+def _all_jobs(
+    seed: int, rng: Random, mesh: RandomTopology, timeline: list[Action]
+) -> tuple[Submit, ...]:
+    jobs = (*_jobs(rng, mesh), *_pipelines(random_stream(seed, "stages"), mesh))
+    jobs = _with_verification(random_stream(seed, "verify"), jobs)
+    jobs = _with_checkpoints(random_stream(seed, "saves"), jobs)
+    return jobs + _tiny_jobs(random_stream(seed, "bundles"), mesh, timeline)
+
+
+def _recovery_s(mesh: RandomTopology, timeline: list[Action], lasting: LastingFaults) -> int:
     """Return the time that a mesh has to recover, and to finish its work.
 
-    It is doubled for a long service in a mesh with contact gaps, since any turn may meet a gap.
+    It is doubled if a job's sink is gone for good, since a sink is replaced after two minutes. It
+    is also doubled for a long service in a mesh with contact gaps, since any turn may meet a gap.
     """
     services = (action for action in timeline if isinstance(action, Serve))
     longest_ns = max((each.turns * parse_duration(each.every) for each in services), default=0)
-    is_long = longest_ns > RECOVERY_S * SECOND // 3
-    return 2 * RECOVERY_S if is_long and mesh.fields.get("contacts") else RECOVERY_S
+    is_long = longest_ns > RECOVERY_S * SECOND // 3 and mesh.fields.get("contacts")
+    loses_sink = any(job.sink in lasting.gone for job in lasting.jobs)
+    return 2 * RECOVERY_S if is_long or loses_sink else RECOVERY_S
 
 
 def _mesh(seed: int, rng: Random, lasts_s: int) -> RandomTopology:
     """Generate a topology: a lattice or part of a real constellation for some seeds, or a graph."""
-    if seed % LATTICE_EVERY == LATTICE_FIRST:
+    if random_stream(seed, "lattices").random() < LATTICE_SHARE:
         return generate_lattice_topology(random_stream(seed, "lattice"), FAULTS_END_S, lasts_s)
     sky = random_stream(seed, "skies")
     if sky.random() < 1 / 8:
@@ -164,10 +181,10 @@ def _lies(
 
 
 def _outages(seed: int, scope: FaultScope, faults: Counter[str]) -> list[Action]:
-    """Generate two to five announced outages for one seed in sixteen; count them in `faults`."""
-    if seed % 16 != 5:
-        return []
+    """Generate two to five announced outages for one seed in eight; count them in `faults`."""
     rng = random_stream(seed, "outages")
+    if rng.random() >= 1 / 8:
+        return []
     faults[ANNOUNCED_OUTAGE.name] = count = rng.randint(2, 5)
     return [action for _ in range(count) for action in ANNOUNCED_OUTAGE.draw(rng, scope)]
 

@@ -12,7 +12,9 @@ from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
 from sim.experiment import ScenarioRunner
 from sim.fuzz.generator import generate_scenario
+from sim.fuzz.pairs import capabilities_of
 from sim.invariants.invariant import Violation
+from sim.invariants.waivers import waivers_in
 from sim.scenario.schema import Scenario
 from sim.scenario.topology import build_topology
 from sim.world import World
@@ -33,6 +35,10 @@ class SeedResult:
     events: int = 0
     trace_hash: str = ""
     shape: str = ""
+    capabilities: tuple[str, ...] = ()
+    """The capabilities that the run exercised, as named in `sim.fuzz.pairs`."""
+    waivers: dict[str, int] = field(default_factory=dict)
+    """Number of failed checks that each waiver excused."""
 
 
 def run_seed(seed: int) -> SeedResult:
@@ -77,4 +83,6 @@ def run_scenario(scenario: Scenario, seed: int, folder: Path = Path()) -> SeedRe
             result.checks = world.checker.checks
             reached = sorted(world.checker.reached.items())
             result.reached = {state: count for state, count in reached if count}
+    result.waivers = waivers_in(result.reached)
+    result.capabilities = capabilities_of(scenario, result.reached)
     return result

@@ -13,7 +13,9 @@ from meshd.sky import parse_duration
 from protocols.errors import MeshError
 from protocols.types import SECOND
 from sim.fuzz.seed_run import run_scenario
+from sim.scenario.actions import Destroy, Revoke, Start
 from sim.scenario.files import check_scenario
+from sim.scenario.node_selection import as_names
 from sim.scenario.schema import LetterFlow, PacketFlow, Scenario
 
 LISTS = ("timeline", "jobs", "packets", "letters")
@@ -49,6 +51,7 @@ class Shrinker:
             before = _size(self.scenario)
             for field in LISTS:
                 self._fewer(field)
+            self._without_late_joiners()
             self._fewer_members()
             self._fewer_edges()
             for field in FLOWS:
@@ -63,6 +66,8 @@ class Shrinker:
         current scenario, because undeliverable traffic causes violations that hide the real one.
         """
         if count_components(scenario) > count_components(self.scenario):
+            return False
+        if _never_started(scenario) - _never_started(self.scenario):
             return False
         self.tries += 1
         try:
@@ -92,6 +97,12 @@ class Shrinker:
                 if not self._keep(_with(self.scenario, **{field: left}), f"fewer {field}"):
                     at += size
             size //= 2
+
+    def _without_late_joiners(self) -> None:
+        if self.scenario.node.asleep:
+            node = msgspec.structs.replace(self.scenario.node, asleep=())
+            timeline = tuple(a for a in self.scenario.timeline if not isinstance(a, Start))
+            self._keep(_with(self.scenario, node=node, timeline=timeline), "no late joiners")
 
     def _fewer_members(self) -> None:
         for name in self.scenario.members:
@@ -133,7 +144,7 @@ def without_member(scenario: Scenario, name: str) -> Scenario:
     timeline = []
     for action in scenario.timeline:
         nodes = getattr(action, "nodes", None)
-        ends = (getattr(action, field, None) for field in ("source", "destination"))
+        ends = (getattr(action, field, None) for field in ("source", "destination", "sink"))
         if isinstance(nodes, tuple) and name in nodes:
             nodes = tuple(node for node in nodes if node != name)
             if not nodes:
@@ -151,6 +162,9 @@ def without_member(scenario: Scenario, name: str) -> Scenario:
         packets=_flows_without(scenario.packets, name),
         letters=_flows_without(scenario.letters, name),
         timeline=tuple(timeline),
+        node=msgspec.structs.replace(
+            scenario.node, asleep=tuple(n for n in as_names(scenario.node.asleep) if n != name)
+        ),
     )
 
 
@@ -164,13 +178,28 @@ def _flows_without(flows: tuple[F, ...], name: str) -> tuple[F, ...]:
 
 
 def count_components(scenario: Scenario) -> int:
-    """Count the connected components that the members form through all cables and contacts."""
-    part = {name: {name} for name in scenario.members}
+    """Count the connected components that the members form in the end, by cables and contacts.
+
+    Destroyed and revoked members do not count. One that never starts is a component of its own.
+    """
+    gone = _named_by(scenario, Destroy, Revoke)
+    absent = gone | _never_started(scenario)
+    part = {name: {name} for name in scenario.members if name not in gone}
     for a, b in _edges(scenario):
-        if part[a] is not part[b]:
+        if absent.isdisjoint((a, b)) and part[a] is not part[b]:
             part[a] |= part[b]
             part.update(dict.fromkeys(part[b], part[a]))
     return len({id(each) for each in part.values()})
+
+
+def _never_started(scenario: Scenario) -> set[str]:
+    return set(as_names(scenario.node.asleep)) - _named_by(scenario, Start)
+
+
+def _named_by(scenario: Scenario, *kinds: type[Destroy | Revoke | Start]) -> set[str]:
+    """Return the nodes that the timeline's actions of these kinds apply to."""
+    actions = (action for action in scenario.timeline if isinstance(action, kinds))
+    return {name for action in actions for name in as_names(action.nodes)}
 
 
 def _edges(scenario: Scenario) -> list[tuple[str, str]]:

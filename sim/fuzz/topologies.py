@@ -7,8 +7,9 @@ uses part of a real constellation, whose contacts and propagation delays change 
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass, replace
+from functools import cache
 from itertools import product
 from random import Random
 from typing import Any, Literal, TypeAlias
@@ -73,6 +74,19 @@ class RandomTopology:
     """The link policy, or None for the default."""
     whole: Literal["reached"] | UnsetType = UNSET
     """The scenario's `node.whole`. With `reached`, the sites that are not members are alive too."""
+    later_links: Callable[[], Sequence[nx.Graph[str]]] | None = None
+    """Returns snapshots of the members' links until the longest run ends; None without orbits."""
+
+    def is_connected_without(self, names: Set[str]) -> bool:
+        """Return whether at least two other members remain, and stay connected without these."""
+        stations = [name for name in self.fields.get("stations", ()) if name not in names]
+        relays = [name for name in self.members if name not in {*names, *stations}]
+        graphs = self.later_links() if self.later_links else [nx.Graph(self.edges)]
+        return len(relays) >= 2 and all(
+            nx.is_connected(graph.subgraph(relays))
+            and all(not set(graph[name]).isdisjoint(relays) for name in stations)
+            for graph in graphs
+        )
 
 
 def generate_topology(rng: Random, lasts_s: int) -> RandomTopology:
@@ -154,7 +168,21 @@ def generate_sky_topology(rng: Random, connected_s: int, lasts_s: int) -> Random
         "subset": Subset(satellites),
         "epoch": format_time(start),
     }
-    return RandomTopology("sky", members, tuple(sorted(pairs)), fields, ANTENNAS, CRAFT)
+
+    @cache
+    def later_links() -> list[nx.Graph[str]]:
+        instants = _later_instants(start, connected_s, lasts_s)
+        longer = build_plan(sky, policy_with(sky, {"antennas": ANTENNAS}), start, instants.stop)
+        return [longer.snapshot(at).subgraph(members) for at in instants]
+
+    mesh = RandomTopology("sky", members, tuple(sorted(pairs)), fields, ANTENNAS, CRAFT)
+    return replace(mesh, later_links=later_links)
+
+
+def _later_instants(start: int, connected_s: int, lasts_s: int) -> range:
+    """Return the instants at which a mesh must be connected if its time to recover is doubled."""
+    end = start + (2 * lasts_s - connected_s) * SECOND
+    return range(start + connected_s * SECOND, end + 1, SNAPSHOT_S * SECOND)
 
 
 def generate_lattice_topology(rng: Random, connected_s: int, lasts_s: int) -> RandomTopology:
@@ -187,6 +215,13 @@ def generate_lattice_topology(rng: Random, connected_s: int, lasts_s: int) -> Ra
         "epoch": format_time(start),
     }
     mesh = RandomTopology("lattice", members, tuple(edges), fields, craft=CRAFT, isl="lattice")
+
+    @cache
+    def later_links() -> list[nx.Graph[str]]:
+        later = _snapshots(lattice, (*sites, *cities), _later_instants(start, connected_s, lasts_s))
+        return [nx.relabel_nodes(graph, sky.names.__getitem__) for graph in later]
+
+    mesh = replace(mesh, later_links=later_links)
     if rng.random() < 0.5:
         return replace(mesh, whole="reached")
     return replace(mesh, fields=fields | {"subset": Subset(members[: len(sites)])})

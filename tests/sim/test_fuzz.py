@@ -13,10 +13,10 @@ from protocols.types import SECOND
 from sim.cli import app
 from sim.engine.host import SkewedClock
 from sim.engine.medium import Impairment, corrupted
-from sim.faults.registry import ANNOUNCED_OUTAGE, CREDENTIAL_LIES, FAULTS, IDENTITY_LIES
 from sim.fuzz import shrinker
 from sim.fuzz.campaign import run_campaign
 from sim.fuzz.generator import generate_scenario
+from sim.fuzz.pairs import FAULT_KINDS
 from sim.fuzz.seed_run import SeedResult, run_scenario, run_seed
 from sim.fuzz.shrinker import Shrinker, count_components, without_member
 from sim.fuzz.sometimes import SOMETIMES, never_reached
@@ -48,7 +48,7 @@ def test_every_drawn_scenario_reads_back_as_it_was_written():
 @pytest.mark.long
 def test_every_fault_is_drawn_by_some_seed():
     drawn = set().union(*(generate_scenario(seed).faults for seed in range(100)))
-    assert drawn == {*FAULTS, *CREDENTIAL_LIES, *IDENTITY_LIES, ANNOUNCED_OUTAGE.name}
+    assert drawn == set(FAULT_KINDS)
 
 
 @pytest.mark.long

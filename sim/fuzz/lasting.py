@@ -1,0 +1,276 @@
+"""Generation of the faults that `recover` does not undo, and of what users ask of their jobs.
+
+Random timing seldom hits the short windows in which a lost disk matters, so some seeds also get an
+aimed sequence: a job, and faults that are timed against it. Each dimension has its own random
+stream, and is therefore independent of the others and of the shape of the mesh.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from random import Random
+
+import networkx as nx
+from msgspec.structs import replace
+
+from meshd.jobs.split import CHILD_SHARDS_MAX
+from meshd.sky.timescale import parse_duration
+from protocols.types import SECOND
+from sim.engine.random_streams import random_stream
+from sim.faults.registry import FaultScope, format_seconds
+from sim.fuzz.topologies import RandomTopology
+from sim.scenario.actions import (
+    Action,
+    Bootstrap,
+    Cancel,
+    Destroy,
+    Drain,
+    Forget,
+    Kill,
+    Outage,
+    Pause,
+    Retry,
+    Revoke,
+    Start,
+    Submit,
+    Wipe,
+)
+
+LASTING_FAULTS = ("permanent loss", "lost disk", "revocation", "late joiner", "drain")
+"""The names under which the faults of this module are counted, besides those of the registry."""
+
+DEADLINE_S = 3_600.0
+"""Deadline of every generated job, which no run reaches."""
+
+
+class LastingFaults:
+    """Adds permanent faults, users' requests and aimed sequences to the scenario of one seed.
+
+    Args:
+        jobs: The jobs that the seed has so far.
+        faults: The count of each kind of fault, to which the new faults are added.
+        has_operators: Whether the nodes have certificates that can be revoked.
+    """
+
+    def __init__(
+        self,
+        mesh: RandomTopology,
+        scope: FaultScope,
+        jobs: tuple[Submit, ...],
+        faults: Counter[str],
+        *,
+        has_operators: bool,
+    ) -> None:
+        self._mesh = mesh
+        self._scope = scope
+        self._faults = faults
+        self._has_operators = has_operators
+        self.jobs = list(jobs)
+        self.timeline: list[Action] = []
+        self.asleep: tuple[str, ...] = ()
+        """The nodes that join late."""
+        self.gone: set[str] = set()
+        """The nodes that are destroyed or revoked. The others stay connected without them."""
+
+    def draw(self, seed: int) -> None:
+        """Decide for each dimension whether the seed has it, and generate those that it has."""
+        dimensions: dict[str, tuple[float, Callable[[Random], None]]] = {
+            "absent guardian": (0.10, self._absent_guardian),
+            "lone submission": (0.08, self._lone_submission),
+            "changed input": (0.08, self._changed_input),
+            "colliding ids": (0.10, self._colliding_ids),
+            "lost sink": (0.05, self._lost_sink),
+            "backlog": (0.08, self._backlog),
+            "split job": (0.20, self._split_job),
+            "permanent loss": (0.12, self._permanent_loss),
+            "lost disk": (0.15, self._lost_disk),
+            "revocation": (0.20, self._revocation),
+            "late joiner": (0.15, self._late_joiner),
+            "drain": (0.15, self._drain),
+            "bootstrap": (0.25, self._bootstrap),
+            "varying outputs": (0.30, self._varying_outputs),
+            "guardians": (0.20, self._guardians),
+            "requests": (0.25, self._requests),
+        }
+        for name, (probability, generate) in dimensions.items():
+            rng = random_stream(seed, "lasting", name)
+            if rng.random() < probability:
+                generate(rng)
+
+    # --- single faults --------------------------------------------------------------------------
+
+    def _permanent_loss(self, rng: Random) -> None:
+        for name in self._expendable(rng)[:1]:
+            self._destroy(name, self._time_s(rng))
+
+    def _lost_disk(self, rng: Random) -> None:
+        for _ in range(rng.choice((1, 1, 2))):
+            self._wipe(rng, rng.choice(self._scope.names), self._time_s(rng))
+
+    def _revocation(self, rng: Random) -> None:
+        for name in self._expendable(rng)[:1] if self._has_operators else ():
+            self.gone.add(name)
+            self._add("revocation", Revoke(nodes=(name,)), self._time_s(rng))
+
+    def _late_joiner(self, rng: Random) -> None:
+        name = rng.choice(self._scope.names)
+        self.asleep = tuple(sorted({*self.asleep, name}))
+        self._add("late joiner", Start(nodes=(name,)), self._time_s(rng, before_s=20))
+
+    def _drain(self, rng: Random) -> None:
+        drain = Drain(nodes=(rng.choice(self._scope.names),), lasting=_seconds(rng, 1, 20))
+        self._add("drain", drain, self._time_s(rng))
+
+    def _bootstrap(self, rng: Random) -> None:
+        names = self._scope.names
+        self.timeline.append(Bootstrap(nodes=names, destination=rng.choice(names), at="0.5s"))
+
+    # --- jobs -----------------------------------------------------------------------------------
+
+    def _varying_outputs(self, rng: Random) -> None:
+        """Let the outputs of all jobs differ between runs, except where runs must agree."""
+        self.jobs = [replace(job, varying=job.verify == "none") for job in self.jobs]
+
+    def _guardians(self, rng: Random) -> None:
+        self.jobs = [replace(job, guardians=rng.choice((0, 1, 3, 5))) for job in self.jobs]
+
+    def _requests(self, rng: Random) -> None:
+        """Cancel some jobs soon after their submission. Retry most of those, and forget a few."""
+        for job in self.jobs:
+            at_s = parse_duration(job.at) / SECOND + rng.uniform(0.05, 2 * job.estimate_s + 0.1)
+            for request, probability in ((Cancel, 0.7), (Retry, 0.7), (Forget, 0.15)):
+                if rng.random() < probability and at_s < self._scope.finish_s:
+                    self.timeline.append(request(job=job.name, at=format_seconds(at_s)))
+                    at_s += rng.uniform(0.1, 12.0)
+
+    def _backlog(self, rng: Random) -> None:
+        """Give every node a minute of work, while one node joins, is drained or restarts."""
+        shards = 7 * len(self._scope.names)
+        self._submit(rng, "backlog", rng.uniform(8, 11), shards=shards, estimate_s=8.0)
+        name = rng.choice(self._scope.names)
+        back_s = rng.uniform(14, 25)
+        match rng.choice(("late joiner", "drain", "crash")):
+            case "late joiner":
+                self.asleep = tuple(sorted({*self.asleep, name}))
+                self._add("late joiner", Start(nodes=(name,)), back_s)
+            case "drain":
+                self._add("drain", Drain(nodes=(name,), lasting=format_seconds(back_s - 7)), 7)
+            case _:
+                self._add("crash", Kill(nodes=(name,), lasting=format_seconds(back_s - 7)), 7)
+
+    def _split_job(self, rng: Random) -> None:
+        """Submit a job that is too large for one coordinator. Only a lattice splits jobs."""
+        if self._mesh.shape == "lattice":
+            at_s = self._time_s(rng, before_s=20)
+            self._submit(rng, "split", at_s, shards=CHILD_SHARDS_MAX + 1, estimate_s=0.005)
+
+    # --- aimed sequences ------------------------------------------------------------------------
+
+    def _absent_guardian(self, rng: Random) -> None:
+        """Cut a guardian off while the other two commit a job, then lose the leader for good.
+
+        A first job makes the leader rely on the guardians that have just answered for it.
+        """
+        for origin in self._expendable(rng)[:1]:
+            hops = nx.shortest_path_length(nx.Graph(self._scope.edges), origin)
+            nearest = sorted(hops, key=lambda name: (hops[name], rng.random()))[1:3]
+            apart = [name for name in nearest if self._mesh.is_connected_without({name})]
+            at_s = self._time_s(rng, before_s=25)
+            self._submit(rng, "first", at_s - 1.5, source=origin, estimate_s=6.0)
+            outage = Outage(nodes=(rng.choice(apart or nearest),), lasting=_seconds(rng, 8, 20))
+            self._add("isolate one", outage, at_s + 3)
+            self._submit(rng, "second", at_s + 3.05, source=origin, estimate_s=15.0)
+            self._destroy(origin, at_s + 3 + rng.uniform(7.5, 12))
+
+    def _lone_submission(self, rng: Random) -> None:
+        """Submit a job at a node that is cut off, and lose that node's disk before it returns."""
+        origin = rng.choice(self._scope.names)
+        at_s = self._time_s(rng, before_s=30)
+        submit_s = at_s + rng.uniform(0.1, 18)
+        self._add("isolate one", Outage(nodes=(origin,), lasting="30s"), at_s)
+        self._submit(rng, "alone", submit_s, source=origin, estimate_s=12.0)
+        self._wipe(rng, origin, submit_s + rng.uniform(7.5, 11))
+
+    def _changed_input(self, rng: Random) -> None:
+        """Have a checkpointed shard's input produced again while the job's coordinator changes."""
+        origin = rng.choice(self._scope.names)
+        at_s = self._time_s(rng, before_s=35)
+        job = self._submit(rng, "sample", at_s, source=origin, estimate_s=6.0)
+        self.jobs[-1] = replace(job, shards=2, gather=True, varying=True, checkpoint_s=1.0)
+        frozen_s = at_s + rng.uniform(8.5, 11.5)
+        others = tuple(name for name in self._scope.names if name != origin)
+        self._add("pause", Pause(nodes=others, lasting=_seconds(rng, 6.5, 8)), frozen_s)
+        crash = Kill(nodes=(origin,), lasting=_seconds(rng, 1, 20))
+        self._add("crash", crash, frozen_s + rng.uniform(7, 13))
+
+    def _colliding_ids(self, rng: Random) -> None:
+        """Submit two different jobs with one id at two nodes, while the first is still running."""
+        at_s = self._time_s(rng, before_s=10)
+        for number, origin in enumerate(rng.sample(self._scope.names, 2)):
+            job = self._submit(rng, f"nightly {number}", at_s, source=origin, estimate_s=9.0)
+            self.jobs[-1] = replace(job, id="nightly")
+            at_s += rng.choice((0.0, rng.uniform(0.1, 8)))
+
+    def _lost_sink(self, rng: Random) -> None:
+        """Lose the sink of a job for good, when it has some of the results."""
+        for sink in self._expendable(rng)[:1]:
+            at_s = self._time_s(rng, before_s=25)
+            shards = len(self._scope.names) + 1
+            job = self._submit(rng, "orphan", at_s, shards=shards, estimate_s=4.0)
+            self.jobs[-1] = replace(job, sink=sink)
+            self._destroy(sink, at_s + rng.uniform(1, 7))
+
+    # --- building blocks ------------------------------------------------------------------------
+
+    def _time_s(self, rng: Random, before_s: float = 0) -> float:
+        """Return a random time for a fault, at least `before_s` before all faults end."""
+        return rng.uniform(self._scope.begin_s, self._scope.finish_s - before_s)
+
+    def _expendable(self, rng: Random) -> list[str]:
+        """Return, in random order, the nodes without which the others stay connected."""
+        names = [name for name in self._scope.names if name not in self.gone]
+        rng.shuffle(names)
+        return [name for name in names if self._mesh.is_connected_without({*self.gone, name})]
+
+    def _add(self, fault: str, action: Action, at_s: float) -> None:
+        self._faults[fault] += 1
+        self.timeline.append(replace(action, at=format_seconds(at_s)))
+
+    def _destroy(self, name: str, at_s: float) -> None:
+        self.gone.add(name)
+        self._add("permanent loss", Destroy(nodes=(name,)), at_s)
+
+    def _wipe(self, rng: Random, name: str, at_s: float) -> None:
+        self._add("lost disk", Wipe(nodes=(name,), lasting=_seconds(rng, 0.5, 10)), at_s)
+
+    def _submit(
+        self,
+        rng: Random,
+        name: str,
+        at_s: float,
+        *,
+        estimate_s: float,
+        source: str = "",
+        shards: int = 1,
+    ) -> Submit:
+        """Add a job with small files. Its sink is, if possible, neither its origin nor gone."""
+        source = source or rng.choice(self._scope.names)
+        sinks = [each for each in self._scope.names if each not in {*self.gone, source}]
+        job = Submit(
+            source=source,
+            sink=rng.choice(sinks or [source]),
+            name=name,
+            shards=shards,
+            estimate_s=estimate_s,
+            deadline_s=DEADLINE_S,
+            model_bytes=1_000,
+            input_bytes=100,
+            at=format_seconds(at_s),
+        )
+        self.jobs.append(job)
+        return job
+
+
+def _seconds(rng: Random, least_s: float, most_s: float) -> str:
+    return format_seconds(rng.uniform(least_s, most_s))
