@@ -21,6 +21,7 @@ from dataclasses import dataclass, field
 from typing import ClassVar, Literal
 
 import msgspec
+from msgspec import UNSET
 
 from meshd.contacts.access_profile import AccessLink, AccessProfile
 from meshd.contacts.plan import ContactPlan
@@ -48,12 +49,14 @@ from meshd.core import (
 )
 from meshd.core.roster import Roster, roster_of
 from meshd.intake.functions import UserFunction
+from meshd.jobs.identity import identity_of
 from meshd.jobs.shard_runner import WorkPolicy
 from meshd.jobs.states import JobView
 from meshd.lattice import PathFinder
 from meshd.node import Node, NodeConfig
 from meshd.routing.lattice_spec import LatticeSpec
 from meshd.routing.path_cache import search_path
+from meshd.sky import parse_duration
 from protocols.features import NODE_FEATURES
 from protocols.forward import PacketIds
 from protocols.jobspec import JobSpec
@@ -196,7 +199,7 @@ class World(Simulator):
         self._unconfigured: set[str] = set()
         """The nodes that start late or with an empty disk, and are then told their links."""
         self._shared_ids: set[JobId] = set()
-        """The job ids that have been used at more than one node."""
+        """The identities that jobs of several origins share, as bare ids can."""
         self.authorities = CertificateAuthorities(seed, options.signatures, options.operators)
         self.medium = self._new_medium()
         self.links = self.link_layer_type(self, self.medium, options.heartbeat_ns)
@@ -491,38 +494,59 @@ class World(Simulator):
         self.inject(host, BlobStored(cid, len(data)))
         return cid
 
-    def submit(self, name: str, spec: JobSpec, blobs: Iterable[bytes] = (), id: str = "") -> JobId:
+    def submit(
+        self,
+        name: str,
+        spec: JobSpec,
+        blobs: Iterable[bytes] = (),
+        id: str = "",
+        strict_ns: Duration = 0,
+    ) -> JobId:
         """Store `blobs` on the named node, submit a job there, and return the job's id.
 
         The daemon's API performs the same steps in the same order.
 
         Args:
-            id: The id that the client chooses. If a job with this id has been submitted at another
-                node, the result is `ID@NODE`, which `job` and `recorder.jobs` accept as a key.
+            id: The id that the client chooses. The result is then the job's identity, such as
+                `nightly@3f9a01c2`.
+            strict_ns: Time after which the job is withdrawn unless it is durable; 0 for never.
         """
         host = self.hosts[name]
         for data in blobs:
             self.store(name, data)
         self.introduce(host, [spec.sink or host.id, *spec.placement.nodes])
-        job = JobId(id or f"job-{len(self.recorder.jobs) + 1}")
+        job = self._identity(name, JobId(id)) if id else JobId(f"job-{len(self.recorder.jobs) + 1}")
         key = self.recorder.job_key(job, host.id)
-        log = JobLog(job, host.id, self.now, len(spec.shards), spec.name)
+        log = JobLog(job, host.id, self.now, len(spec.shards), spec.name, is_strict=strict_ns > 0)
         self.recorder.jobs.setdefault(key, log)
-        self._shared_ids.update([job] if key != job else [])
-        self.inject(host, JobSubmitted(job, msgspec.msgpack.encode(spec)))
+        if key != job:
+            self._shared_ids.add(job)
+        data = msgspec.msgpack.encode(spec)
+        self.inject(host, JobSubmitted(job, data, UNSET, JobId(id) or UNSET, strict_ns or UNSET))
         return key
 
+    def _identity(self, name: str, job: JobId) -> JobId:
+        host = self.host(name)
+        now = self.now if host.clock is None else host.clock.read(self.now)
+        if host.node is None:
+            return identity_of(job, host.id, now)
+        return host.node.scheduler.identity_for(job, now)
+
     def _record(self, host: Host, effect: Effect) -> None:
-        if not isinstance(effect, ReportJob):
+        if not isinstance(effect, ReportJob) or host.node is None:
             super()._record(host, effect)
             return
         recorder = self.recorder
+        scheduler = host.node.scheduler
         log = recorder.jobs.get(effect.job)
-        if log is not None and host.node is not None and log.job in self._shared_ids:
+        if effect.job in self._shared_ids:
             is_answer = effect.what in ("accepted", "refused")
-            view = None if is_answer else host.node.scheduler.find(effect.job)
+            view = None if is_answer else scheduler.find(effect.job)
             origin = view.row.home if view and view.row.home else host.id
             log = recorder.jobs.get(recorder.job_key(effect.job, origin), log)
+        if log is not None and effect.what == "accepted":
+            durability = scheduler.durability(effect.job)
+            log.durable_among = durability.wanted if durability and durability.is_safe else 0
         recorder.record_report(log, effect, self.now)
 
     def serve(self, name: str, service: str, turn: JobSpec, program: bytes, *rhythm: int) -> None:
@@ -604,4 +628,5 @@ def submit_job(world: World, asked: Submit, guardians: int = 0) -> JobId:
     *inputs, model = (world.store(asked.source, data) for data in files)
     spec = modelled_job(asked, world.host(asked.sink).id, inputs, model)
     spec = msgspec.structs.replace(spec, guardians=guardians or asked.guardians)
-    return world.submit(asked.source, spec, id=asked.id)
+    strict_ns = parse_duration(asked.strict) if asked.strict else 0
+    return world.submit(asked.source, spec, id=asked.id, strict_ns=strict_ns)

@@ -92,8 +92,11 @@ class JobClient:
         Raises:
             ScenarioError: If no such job has been submitted yet.
         """
-        names = {submit.name: key for key, (submit, _) in reversed(self._submitted.items())}
-        keys = names | {key: key for key in self._submitted}
+        keys = {
+            word: key
+            for key, (submit, _) in reversed(self._submitted.items())
+            for word in (submit.name, submit.id or key)
+        }
         if job not in keys:
             hint = did_you_mean(job, list(keys))
             raise ScenarioError(f"no job with the id or name {job!r} has been submitted yet{hint}")

@@ -22,7 +22,7 @@ class DiskLoss:
     jobs: frozenset[JobId]
     """The jobs of which the node lost rows as a coordinator or guardian."""
     stale_jobs: frozenset[JobId]
-    """Those of `jobs` of which the node still has an older state."""
+    """The subset of `jobs` of which the node still has an older state."""
 
     @classmethod
     def from_rows(

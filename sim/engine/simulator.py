@@ -123,8 +123,8 @@ class Simulator(ABC):
         """The names of the hosts whose certificates have been revoked."""
         self.on_request: Callable[[Host, Event], None] | None = None
         """An observer of each injected event, which is called even if the node is down."""
-        self.disk_losses: list[DiskLoss] = []
-        """What the disks of the hosts have lost so far, oldest first."""
+        self.disk_faults: list[DiskLoss] = []
+        """The losses of rows that the disks of the hosts have suffered so far, oldest first."""
         self.recorder = recorder
         self.checker = checker
         self.queue: EventQueue = CalendarQueue() if queue is None else queue
@@ -182,7 +182,7 @@ class Simulator(ABC):
         """Replace the database of a node that is down with an older or empty one."""
         assert host.node is None
         loss = DiskLoss.from_rows(host.id, host.rows, rows)
-        self.disk_losses.append(loss)
+        self.disk_faults.append(loss)
         host.disk.rows = dict(rows)
         host.waived |= {"sequence", "jobs", "results", "custody"}
         if self.checker:

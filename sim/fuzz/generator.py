@@ -78,7 +78,7 @@ def generate_scenario(seed: int) -> GeneratedScenario:
     lasting.draw(seed)
     timeline += lasting.timeline
     recovery_s = _recovery_s(mesh, timeline, lasting)
-    applications = [] if mesh.shape == "lattice" else application_actions(seed, scope)
+    applications = [] if mesh.shape == "lattice" else application_actions(seed, scope, timeline)
     scenario = Scenario(
         name=f"swarm-{seed}",
         question="Does every invariant hold, whatever fails?",

@@ -91,6 +91,7 @@ class LastingFaults:
             "bootstrap": (0.25, self._bootstrap),
             "varying outputs": (0.30, self._varying_outputs),
             "guardians": (0.20, self._guardians),
+            "strict": (0.20, self._strict),
             "requests": (0.25, self._requests),
         }
         for name, (probability, generate) in dimensions.items():
@@ -134,6 +135,9 @@ class LastingFaults:
 
     def _guardians(self, rng: Random) -> None:
         self.jobs = [replace(job, guardians=rng.choice((0, 1, 3, 5))) for job in self.jobs]
+
+    def _strict(self, rng: Random) -> None:
+        self.jobs = [replace(job, strict=rng.choice(("", "2s", "20s"))) for job in self.jobs]
 
     def _requests(self, rng: Random) -> None:
         """Cancel some jobs soon after their submission. Retry most of those, and forget a few."""

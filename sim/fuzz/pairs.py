@@ -48,6 +48,7 @@ CONFIGURED: dict[str, Callable[[Scenario], object]] = {
     "varying outputs": _has_job(lambda job: job.varying),
     "tiny shards": _has_job(lambda job: job.estimate_s < 0.05),
     "five guardians": _has_job(lambda job: job.guardians == 5),
+    "strict submission": _has_job(lambda job: job.strict),
     "colliding ids": _has_colliding_ids,
     "services": _has_action(Serve),
     "streams": _has_action(OpenStream),

@@ -60,6 +60,8 @@ SOMETIMES = (
     "a request was answered after a handover",
     "a response went on after a handover",
     "a standby took over as a model's controller",
+    "a model was cancelled: name-conflict",
+    "a model was cancelled: revoked",
     # disks and time
     "a node started from the rows of a life before",
     "a crash lost rows that were not yet on disk",

@@ -86,7 +86,7 @@ class Leftovers:
         ]
         self._require_none(letters, "no letter is retried forever", host)
         # A lost disk forgets letters that were acknowledged, so it leaves gaps in streams.
-        forgetful = {loss.node for loss in self._simulator.disk_losses} | self._gone
+        forgetful = {loss.node for loss in self._simulator.disk_faults} | self._gone
         early = [
             kept
             for kept in node.letters.mailbox.out_of_order()

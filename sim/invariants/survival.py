@@ -44,9 +44,9 @@ class JobSurvival:
     def jobs_without_majority(self) -> set[JobId]:
         """Return the jobs, including the turns of services, whose survival is not promised."""
         simulator = self._simulator
-        if not simulator.disk_losses and not self._gone:
+        if not simulator.disk_faults and not self._gone:
             return set()
-        jobs = {job for loss in simulator.disk_losses for job in loss.jobs}
+        jobs = {job for loss in simulator.disk_faults for job in loss.jobs}
         jobs.update(job for host in simulator.hosts.values() for job in jobs_in(host.rows))
         return {job for job in sorted(jobs) if not self._is_promised(job)}
 
@@ -69,14 +69,18 @@ class JobSurvival:
         since = min((log.at for log in logs), default=0)
         # A guardian that never received the job may vote only if it has not restarted.
         restarted = {name for at, _, name in self._recorder.lives if at >= since}
-        voters = [host for host in intact if states[host.id].members or host.name not in restarted]
+        voters = [
+            host
+            for host in intact
+            if states[host.id].acknowledged is not None or host.name not in restarted
+        ]
         has_files = any(_has_files(host, job) for host in intact if host.id in newest.voters)
         return has_files and newest.is_majority({host.id for host in voters})
 
     def _lost_states(self, job: JobId) -> dict[NodeId, StateVersion]:
         """Return the newest Raft state of a job that each node has lost, or taken out of reach."""
         lost: dict[NodeId, StateVersion] = {}
-        for loss in self._simulator.disk_losses:
+        for loss in self._simulator.disk_faults:
             if job in loss.jobs:
                 held = raft_state_in(loss.rows, job).held
                 lost[loss.node] = max(held, lost.get(loss.node, NO_STATE))
@@ -89,6 +93,8 @@ class JobSurvival:
 
     def check(self, log: JobLog, *, has_majority: bool) -> None:
         """Check that an accepted job has ended as it should, and that its results are correct."""
+        is_kept = not log.is_strict or log.durable_among > 0
+        require(is_kept, "a strict submission is accepted only when it is durable", log.job)
         view = job_view(self._remaining, log.job, log.node)
         if view is None and log.is_forgotten:
             return
@@ -153,7 +159,7 @@ class JobSurvival:
     def _has_lost(self, sink: Host, job: JobId) -> bool:
         """Return whether a sink's disk has lost a result of any attempt at a job."""
         prefixes = (f"{RESULT_ROW}{job}/", f"{RESULT_ROW}{job}~")
-        losses = (loss for loss in self._simulator.disk_losses if loss.node == sink.id)
+        losses = (loss for loss in self._simulator.disk_faults if loss.node == sink.id)
         return any(key.startswith(prefixes) for loss in losses for key in loss.rows)
 
 

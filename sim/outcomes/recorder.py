@@ -55,7 +55,7 @@ class OutcomeRecorder:
         self._name_of = name_of
         self.sent: dict[PacketId, PacketOutcome] = {}
         self.jobs: dict[JobId, JobLog] = {}
-        """The log of each job by its id, or by `ID@NODE` if another origin used that id first."""
+        """The log of each job by its identity, or by `ID@NODE` if another origin has that too."""
         self.letters: dict[PacketId, LetterOutcome] = {}
         self.kept_letters: set[PacketId] = set()
         """Letters that their senders have stored on disk, and which must now arrive or expire."""
@@ -178,6 +178,8 @@ class JobLog:
     steps: list[tuple[Instant, ReportJob]] = field(default_factory=list)
     """The job's first `STEPS_MAX` progress reports, each with its time."""
     ended_at: Instant | None = None
+    is_strict: bool = False
+    """Whether the job may be accepted only once it is durable."""
     durable_among: int = 0
     """Number of guardians that the job should have if it was acknowledged as durable, else 0."""
     is_cancel_requested: bool = False

@@ -109,6 +109,8 @@ class Submit(_Action, frozen=True, kw_only=True, tag="submit"):
     """The id that the client chooses for the job. If empty, jobs are numbered from `job-1`."""
     guardians: Literal[0, 1, 3, 5, 7] = 0
     """Number of nodes that replicate the job; 0 for the default."""
+    strict: str = ""
+    """Time after which the job is withdrawn unless it is durable. If empty, it is not strict."""
     varying: bool = False
     """Whether each run of a first-stage shard has a different output, as if it were random."""
 

@@ -254,6 +254,13 @@ def _check_liveness(liveness: Liveness, scenario: Scenario) -> None:
             raise ScenarioError(message, where)
 
 
+_DURATION_FIELDS = (
+    *("lasting", "lifetime", "by", "lag", "delay"),
+    *("warning", "compute", "wait", "strict"),
+)
+"""The fields of timeline actions whose values are durations."""
+
+
 def _durations(scenario: Scenario) -> Iterator[tuple[str, str]]:
     """Yield the key path and the text of each duration in the scenario."""
     yield "duration", scenario.duration
@@ -271,10 +278,12 @@ def _durations(scenario: Scenario) -> Iterator[tuple[str, str]]:
         yield f"contacts[{index}].from", window.begin
         yield f"contacts[{index}].to", window.finish
     for index, action in enumerate(scenario.timeline):
-        for field in ("lasting", "lifetime", "by", "lag", "delay", "warning", "compute", "wait"):
+        for field in _DURATION_FIELDS:
             if text := getattr(action, field, ""):
                 key = "for" if field == "lasting" else field
                 yield f"timeline[{index}].{key}", text.removeprefix("-")
+    for index, job in enumerate(scenario.jobs):
+        yield f"jobs[{index}].strict", job.strict or "0s"
     if scenario.liveness is not None:
         yield "liveness.within", scenario.liveness.within
 

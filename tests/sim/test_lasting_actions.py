@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from meshd.jobs.identity import untagged
 from sim.drivers import discrete_event
 from sim.drivers.discrete_event import NodeMesh
 from sim.drivers.mesh import Mesh
@@ -87,7 +88,7 @@ def test_a_drained_node_gets_no_shard_until_it_is_undrained() -> None:
 def test_a_cancelled_job_is_completed_by_its_retry() -> None:
     cancel = {"at": "4s", "do": "cancel"}
     _, outcome = run(ring(JOB | {"id": "x"}, cancel, {"at": "8s", "do": "retry", "job": "x"}))
-    assert [(job.job, job.status) for job in outcome.jobs] == [
+    assert [(untagged(job.job), job.status) for job in outcome.jobs] == [
         ("x", "cancelled"),
         ("x~2", "completed"),
     ]
@@ -107,9 +108,9 @@ def test_jobs_with_one_id_at_two_nodes_have_their_own_outcomes() -> None:
     first = JOB | {"id": "x", "guardians": 1}
     cut = {"at": "1s", "do": "partition", "nodes": ["a", "b"]}
     _, outcome = run(ring(cut, first, first | {"from": "c", "to": "c", "name": "other"}))
-    assert [(job.job, job.name, job.status) for job in outcome.jobs] == [
+    assert [(untagged(job.job), job.name, job.status) for job in outcome.jobs] == [
         ("x", "job", "completed"),
-        ("x@c", "other", "completed"),
+        ("x", "other", "completed"),
     ]
 
 
@@ -132,5 +133,5 @@ def test_an_open_mesh_cannot_revoke() -> None:
 
 def test_drivers_of_daemons_refuse_a_job_with_a_chosen_id() -> None:
     job = {key: value for key, value in JOB.items() if key != "do"}
-    with pytest.raises(ScenarioError, match="`id` and `varying`"):
+    with pytest.raises(ScenarioError, match="`id`, `strict` and `varying`"):
         check_supported(ring(jobs=[job | {"id": "x"}]), "full")
