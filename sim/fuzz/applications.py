@@ -2,36 +2,72 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+from functools import partial
 from random import Random
 
 from msgspec.structs import replace
 
 from sim.engine.random_streams import random_stream
-from sim.faults.registry import FaultScope, format_seconds
-from sim.scenario.actions import Action, Infer, Kill, OpenStream, ServeModel, StopModel
+from sim.faults.registry import FaultGenerator, FaultScope, format_seconds
+from sim.scenario.actions import (
+    Action,
+    Backup,
+    Infer,
+    Kill,
+    OpenStream,
+    Partition,
+    Revoke,
+    Rollback,
+    ServeModel,
+    StopModel,
+)
+from sim.scenario.node_selection import as_names
 
-SEEDS_EVERY = 32
-"""The period with which the seeds that have streams and a served model recur."""
+STREAMS_SHARE = 0.12
+"""Share of the seeds that have streams."""
 
-SEEDS = (7, 14, 22, 28)
-"""The seeds in each period that have them. The planted bugs of the node rely on other seeds."""
+MODEL_SHARE = 0.12
+"""Share of the seeds that serve a model which takes frames."""
+
+TWINS_SHARE = 0.06
+"""Share of the seeds that serve two models under one name, on two sides of a partition."""
+
+LANGUAGE_MODEL_SHARE = 0.03
+"""Share of the seeds that serve a language model."""
+
+REVOKED_ORIGIN_SHARE = 0.5
+"""Share of the seeds with a revocation in which the revoked node has served a model."""
 
 
-def application_actions(seed: int, scope: FaultScope) -> list[Action]:
-    """Generate streams, and a served model with its clients, for one seed in eight.
+def application_actions(
+    seed: int, scope: FaultScope, timeline: Sequence[Action] = ()
+) -> list[Action]:
+    """Generate streams and served models, each kind from a random stream of its own.
 
-    A quarter of these seeds also serve a language model.
+    Args:
+        timeline: The scenario's faults, which say which nodes are revoked.
     """
-    if seed % SEEDS_EVERY not in SEEDS:
-        return []
-    rng = random_stream(seed, "applications")
-    actions = [*_streams(rng, scope), *_model(rng, scope), *_clients(rng, scope)]
-    return actions + (_language_model(rng, scope) if seed % SEEDS_EVERY == SEEDS[0] else [])
+    revoked = [
+        name for each in timeline if isinstance(each, Revoke) for name in as_names(each.nodes)
+    ]
+    kinds: dict[str, tuple[float, FaultGenerator]] = {
+        "streams": (STREAMS_SHARE, _streams),
+        "model": (MODEL_SHARE, _model),
+        "twins": (TWINS_SHARE, _twins),
+        "chat": (LANGUAGE_MODEL_SHARE, _language_model),
+        "revoked": (REVOKED_ORIGIN_SHARE * bool(revoked), partial(_revoked_model, revoked)),
+    }
+    actions: list[Action] = []
+    for kind, (share, draw) in kinds.items():
+        rng = random_stream(seed, "applications", kind)
+        actions += draw(rng, scope) if rng.random() < share else []
+    return actions
 
 
 def _streams(rng: Random, scope: FaultScope) -> list[Action]:
     pairs = (rng.sample(scope.names, 2) for _ in range(rng.randint(1, 3)))
-    return [
+    streams: list[Action] = [
         OpenStream(
             source=source,
             destination=destination,
@@ -42,20 +78,87 @@ def _streams(rng: Random, scope: FaultScope) -> list[Action]:
         )
         for source, destination in pairs
     ]
+    return streams + _interrupted_opening(rng, scope)
+
+
+def _interrupted_opening(rng: Random, scope: FaultScope) -> list[Action]:
+    """Generate a stream whose receiver crashes before it has acknowledged the first bytes.
+
+    An earlier stream gives the opener a ticket, so that those bytes leave with the opening.
+    """
+    source, destination = rng.choice(scope.edges) if scope.edges else rng.sample(scope.names, 2)
+    at_s = rng.uniform(scope.begin_s + 2, scope.finish_s - 20)
+    stream = OpenStream(source=source, destination=destination, size_bytes=2_000)
+    crash = format_seconds(at_s + rng.uniform(0.02, 0.2))
+    return [
+        replace(stream, at=format_seconds(at_s - 2)),
+        replace(stream, writes=2, rate_hz=0.5, at=format_seconds(at_s)),
+        Kill(nodes=(destination,), at=crash, lasting=format_seconds(rng.uniform(0.1, 1.5))),
+    ]
 
 
 def _model(rng: Random, scope: FaultScope) -> list[Action]:
-    """Generate a served model. Its origin may crash, and the model may be stopped meanwhile."""
+    """Generate a served model with clients. It may be stopped while its origin is away."""
     origin = rng.choice(scope.names)
     compute = f"{rng.choice((1, 20, 300))}ms"
     replicas = rng.choice((1, 1, 2))
     actions: list[Action] = [ServeModel(source=origin, compute=compute, replicas=replicas, at="6s")]
-    crash_s = rng.uniform(scope.begin_s, scope.finish_s - 25)
+    away_s = rng.uniform(scope.begin_s, scope.finish_s - 30)
+    absence = rng.choice((None, Kill, Kill, Partition, Partition))
+    if absence is not None:
+        actions.append(absence(nodes=(origin,), at=format_seconds(away_s), lasting="20s"))
     if rng.random() < 0.6:
-        actions.append(Kill(nodes=(origin,), at=format_seconds(crash_s), lasting="20s"))
-    if rng.random() < 0.3:
-        actions.append(StopModel(at=format_seconds(crash_s + rng.uniform(0, 20))))
-    return actions
+        source = origin if absence is Partition and rng.random() < 0.7 else ""
+        actions.append(StopModel(source=source, at=format_seconds(away_s + rng.uniform(0, 20))))
+        actions += _forgetful_nodes(rng, scope, origin, away_s + 22)
+    return actions + _clients(rng, scope)
+
+
+def _forgetful_nodes(rng: Random, scope: FaultScope, origin: str, at_s: float) -> list[Action]:
+    """Generate, half of the time, a restart of all nodes in which an origin forgets a stop."""
+    if rng.random() < 0.5:
+        return []
+    at = format_seconds(at_s + rng.uniform(0, 5))
+    others = tuple(name for name in scope.names if name != origin)
+    return [
+        Backup(nodes=(origin,), at=format_seconds(scope.begin_s)),
+        Rollback(nodes=(origin,), at=at, lasting="2s"),
+        Kill(nodes=others, at=at, lasting="1s"),
+    ]
+
+
+def _twins(rng: Random, scope: FaultScope) -> list[Action]:
+    """Generate two models that are served under one name on two sides of a partition."""
+    one, other = rng.sample(scope.names, 2)
+    at_s = rng.uniform(scope.begin_s, scope.finish_s - 25)
+    actions: list[Action] = [Partition(nodes=(one,), at=format_seconds(at_s), lasting="15s")]
+    for origin in (one, other):
+        at = format_seconds(at_s + rng.uniform(0.1, 8))
+        hosts = rng.choice(((), (origin,)))
+        actions.append(ServeModel(source=origin, name="twin", on=hosts, model_bytes=1_000, at=at))
+    if rng.random() < 0.2:
+        at = format_seconds(at_s + rng.uniform(8, 20))
+        actions.append(StopModel(source=rng.choice((one, other)), name="twin", at=at))
+    return [*actions, _slow_client(rng, scope, "twin", at_s + 9)]
+
+
+def _revoked_model(revoked: list[str], rng: Random, scope: FaultScope) -> list[Action]:
+    """Generate a model whose origin is revoked later, with a client.
+
+    With four replicas, some are on nodes that are not standbys.
+    """
+    model = ServeModel(source=rng.choice(revoked), name="doomed", model_bytes=1_000, at="6s")
+    return [
+        replace(model, replicas=rng.choice((1, 4))),
+        _slow_client(rng, scope, model.name, scope.begin_s),
+    ]
+
+
+def _slow_client(rng: Random, scope: FaultScope, model: str, at_s: float) -> Infer:
+    """Generate a client that sends a small request every two seconds, for half a minute."""
+    source = rng.choice(scope.names)
+    client = Infer(source=source, model=model, count=15, rate_hz=0.5, size_bytes=100, wait="20s")
+    return replace(client, at=format_seconds(at_s))
 
 
 def _clients(rng: Random, scope: FaultScope) -> list[Action]:
