@@ -36,7 +36,7 @@ TWINS_SHARE = 0.06
 LANGUAGE_MODEL_SHARE = 0.03
 """Share of the seeds that serve a language model."""
 
-REVOKED_ORIGIN_SHARE = 0.5
+REVOKED_ORIGIN_SHARE = 0.8
 """Share of the seeds with a revocation in which the revoked node has served a model."""
 
 
@@ -107,8 +107,8 @@ def _model(rng: Random, scope: FaultScope) -> list[Action]:
     absence = rng.choice((None, Kill, Kill, Partition, Partition))
     if absence is not None:
         actions.append(absence(nodes=(origin,), at=format_seconds(away_s), lasting="20s"))
-    if rng.random() < 0.6:
-        source = origin if absence is Partition and rng.random() < 0.7 else ""
+    if rng.random() < (0.9 if absence is Partition else 0.5):
+        source = origin if absence is Partition and rng.random() < 0.8 else ""
         actions.append(StopModel(source=source, at=format_seconds(away_s + rng.uniform(0, 20))))
         actions += _forgetful_nodes(rng, scope, origin, away_s + 22)
     return actions + _clients(rng, scope)

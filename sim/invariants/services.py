@@ -14,10 +14,13 @@ from protocols.record import Verifier
 from protocols.types import Instant
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, require
+from sim.invariants.waivers import Waiver, waive
 
 
 class ServiceContinuity(Invariant):
     """Checks after each event that a node's services advance by one turn at a time."""
+
+    sees_heartbeats = False
 
     def __init__(self, reached: Counter[str], verifier: Verifier) -> None:
         super().__init__(reached, verifier)
@@ -73,7 +76,8 @@ class ServiceContinuity(Invariant):
         row = service_rows.decode(host.rows[SERVICE_ROW + name])
         key = (host.index, name, row.begun_at)
         require(row.turn >= turn, "a service's reported answer is on disk", name, turn, row)
-        fresh = turn >= self._answered.get(key, 0) or "jobs" in host.waived
+        fresh = turn >= self._answered.get(key, 0)
+        fresh = fresh or waive(self.reached, Waiver.LOST_SERVICE, "jobs" in host.waived)
         require(fresh, "the state of a service never goes back", name, turn)
         self._answered[key] = turn
 
