@@ -20,6 +20,7 @@ from sim.invariants.jobs import (
     LeaseSafety,
     StageInputs,
 )
+from sim.invariants.joining import BootstrapDials, IdleSlots
 from sim.invariants.letters import LetterDelivery
 from sim.invariants.membership import DetectorAccuracy
 from sim.invariants.outages import OutagePlanning
@@ -47,6 +48,8 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     ServiceContinuity,
     JobDurability,
     FailureIsolation,
+    IdleSlots,
+    BootstrapDials,
     EnergyConservation,
     ResourceBounds,
 )
