@@ -111,7 +111,7 @@ from meshd.zones.roll_call import RollCalls
 from protocols.bounds import ADDRESSES_MAX
 from protocols.children import CHILD_PORT
 from protocols.cipher import Cipher
-from protocols.features import DRAINED, MODEL, NODE_FEATURES, can_decrypt
+from protocols.features import DRAINED, MODEL, NODE_FEATURES, V4, can_decrypt
 from protocols.forward import Accepted, Authenticator, ExtendedPacket, Packet, Refused, RoutedPacket
 from protocols.gossip import Ask, Digest, Have, Listing, Records
 from protocols.link import Instance
@@ -272,7 +272,10 @@ class Node:
         )
 
     def _new_encryption(self, authenticator: Authenticator, cipher: Cipher | None) -> Encryption:
+        """Create the policy of encryption, and tell placement which nodes it rules out."""
         config = self.config
+        if config.require_encryption:
+            self.router.required_features = frozenset([V4])
         cipher = cipher if can_decrypt(config.features) else None
         return Encryption(self.router, authenticator, cipher, is_required=config.require_encryption)
 

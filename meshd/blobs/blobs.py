@@ -42,6 +42,7 @@ from meshd.core.revision import REVISION
 from meshd.routing.router import Router
 from protocols.blob import Chunk, Missing, Want
 from protocols.bounds import PUSHED_BYTES_MAX
+from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.errors import ProtocolError
 from protocols.forward import PacketIds
 from protocols.types import SECOND, Cid, Instant, NodeId
@@ -354,10 +355,13 @@ class Blobs:
 
     def _on_packet_sent(self, event: PayloadAccepted | PayloadLost, now: Instant) -> list[Effect]:
         """Handle the first-hop acknowledgement or the loss of an outgoing request or piece."""
+        effects: list[Effect] = []
         if isinstance(event, PayloadLost) and event.port == BLOB_PORT:
-            for fetch in self._fetches.values():
+            for cid, fetch in list(self._fetches.items()):
                 fetch.on_request_lost(event.packet, now)
-        return self._server.on_piece_sent(event.packet, now)
+                if event.code == ENCRYPTION_REQUIRED and event.destination == fetch.source:
+                    effects += self._fail(cid, event.code)
+        return effects + self._server.on_piece_sent(event.packet, now)
 
     def _on_routes_changed(self, now: Instant) -> list[Effect]:
         """Bring forward retries of lost or long-delayed requests whose source is now reachable."""

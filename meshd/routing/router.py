@@ -141,6 +141,8 @@ class Router(ABC):
 
         Timeouts that allow for software delays are multiplied by it.
         """
+        self.required_features: frozenset[str] = frozenset()
+        """The features that a node needs before this one exchanges payloads with it."""
         self.plan: ContactPlan | None = None
         """The contact plan without planned outages, or None if there is none, as in a lattice."""
         self._loaded_plan: ContactPlan | None = None

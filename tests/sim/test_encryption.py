@@ -10,7 +10,15 @@ import msgspec
 import pytest
 
 import protocols
-from meshd.core import Event, FrameReceived, PayloadArrived, PayloadLost, PayloadOffered
+from meshd.core import (
+    BlobFailed,
+    BlobWanted,
+    Event,
+    FrameReceived,
+    PayloadArrived,
+    PayloadLost,
+    PayloadOffered,
+)
 from meshd.gossip.scope import NEIGHBOURHOOD_TTL_NS
 from protocols.bounds import PAYLOAD_BYTES_MAX
 from protocols.cipher import is_encrypted
@@ -19,8 +27,9 @@ from protocols.forward import Packet, site_address
 from protocols.priority import Priority
 from protocols.types import MINUTE, SECOND, NodeId
 from sim.engine.host import Host
-from sim.world import World, WorldOptions, post_letter
-from tests.sim.sample_worlds import START, WORKER, planned, submit
+from sim.scenario.actions import Submit
+from sim.world import World, WorldOptions, post_letter, submit_job
+from tests.sim.sample_worlds import START, WORKER, planned
 from tests.sim.test_lattice_mesh import RING, lattice_and_plan
 
 SECRET = b"attack at dawn"
@@ -175,13 +184,26 @@ def test_a_refused_letter_says_why_and_is_delivered_after_the_upgrade() -> None:
 
 
 @pytest.mark.parametrize("earlier", ["b", "bc"])
-def test_a_job_that_requires_encryption_runs_on_the_nodes_that_encrypt(earlier: str) -> None:
+def test_a_node_that_requires_encryption_picks_no_worker_or_guardian_without(earlier: str) -> None:
     world, tap = line(earlier, strict="a")
-    job = submit(world, "a", "a", 6, 1.0)
-    world.run_for(30 * SECOND)
+    refused: list[str] = []
+    world.handlers[PayloadLost] = lambda host, lost: refused.append(host.name)
+    job = submit_job(world, Submit(source="a", sink="a", shards=6, estimate_s=1.0), guardians=3)
+    world.run_for(15 * SECOND)
     view = world.job(job)
     assert view is not None and view.row.status.value == "completed"
-    assert all(is_encrypted(p) for p in tap.packets if p.source == world.host("a").id)
+    assert "a" not in refused
+    sent = [packet for packet in tap.packets if packet.source == world.host("a").id]
+    assert {packet.port for packet in sent if not is_encrypted(packet)} <= {"report"}
+
+
+def test_a_fetch_from_a_node_that_cannot_encrypt_fails_at_once() -> None:
+    world, _ = line(earlier="c", strict="a")
+    failed: list[str] = []
+    world.handlers[BlobFailed] = lambda host, failure: failed.append(failure.code)
+    world.inject(world.host("a"), BlobWanted(world.store("c", SECRET), world.host("c").id, MINUTE))
+    world.run_for(SECOND)
+    assert failed == ["encryption-required"]
 
 
 def across_a_gap(before: tuple[str, ...], after: tuple[str, ...]) -> tuple[World, Tap, str]:
