@@ -122,12 +122,13 @@ class LeaderState:
         """Return the followers that have acknowledged exactly this version."""
         return {node for node, progress in self.followers.items() if progress.matched == version}
 
-    def all_committed(self, state: HardState) -> bool:
-        """Return whether every follower has stored `state` and knows that it is committed."""
-        return all(
-            progress.matched == state.held and progress.settled == state.settled
-            for progress in self.followers.values()
-        )
+    def uninformed(self, state: HardState) -> dict[NodeId, FollowerProgress]:
+        """Return the followers that lack `state`, or do not know that it is committed."""
+        return {
+            node: progress
+            for node, progress in self.followers.items()
+            if (progress.matched, progress.settled) != (state.held, state.settled)
+        }
 
     def append_messages(
         self, job: JobId, node: NodeId, state: HardState, rows: dict[str, bytes]

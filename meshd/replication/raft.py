@@ -217,9 +217,7 @@ class RaftNode:
     def next_deadline(self) -> Instant | None:
         """Return the time at which `wake` must next be called, or None if no timer is running."""
         if self._leader is not None:
-            if self.is_job_ended and self._leader.all_committed(self.hard_state):
-                return None
-            followers = self._leader.followers.values()
+            followers = self._followers_to_tell.values()
             return min((progress.next_send_at for progress in followers), default=None)
         if self.is_job_ended or not (self.rows or self._partial.parts):
             return None
@@ -365,6 +363,13 @@ class RaftNode:
     def _followers(self) -> dict[NodeId, FollowerProgress]:
         return self._leader.followers if self._leader else {}
 
+    @property
+    def _followers_to_tell(self) -> dict[NodeId, FollowerProgress]:
+        """The followers that need appends or heartbeats: all but those that know the job's end."""
+        if self._leader is None or not self.is_job_ended:
+            return self._followers
+        return self._leader.uninformed(self.hard_state)
+
     def _responsive_learners(self, now: Instant) -> list[NodeId]:
         """Return the learners that have answered the latest heartbeat in time."""
         silent = self.unresponsive(now, LEADER_HEARTBEAT_NS + SECOND) if self._learners else ()
@@ -431,7 +436,7 @@ class RaftNode:
     def _send_due(self, output: RaftOutput, now: Instant) -> None:
         """Send missing rows, or a heartbeat, to every follower whose send timer has expired."""
         assert self._leader is not None
-        for node, progress in self._leader.followers.items():
+        for node, progress in self._followers_to_tell.items():
             if progress.next_send_at <= now:
                 parts = self._leader.append_messages(self._job, node, self.hard_state, self.rows)
                 output.messages += [(node, part) for part in parts]
