@@ -10,6 +10,7 @@ from protocols.types import SECOND, Instant, NodeId
 from sim.engine.simulator import Simulator
 from sim.invariants.invariant import require
 from sim.invariants.liveness import are_connected, settled_links
+from sim.invariants.waivers import Waiver, waive
 from sim.outcomes.outcome import RequestOutcome, StreamOutcome
 
 RECOVERY_NS = 45 * SECOND
@@ -99,13 +100,19 @@ def check_models(simulator: Simulator, models: Sequence[ModelFacts]) -> None:
         pairs = ((one, other) for one in ones for other in others if one != other)
         return any(are_connected(simulator, links, *pair) for pair in pairs)
 
+    def is_excused(has_kept_state: bool) -> bool:
+        assert simulator.checker is not None
+        return waive(simulator.checker.reached, Waiver.LOST_MODEL, not has_kept_state)
+
     for model in models:
         controllers = model.controllers
-        require(not (model.is_stop_kept and controllers), "a stopped model stays stopped", model)
+        is_undone = model.is_stopped and controllers and not is_excused(model.is_stop_kept)
+        require(not is_undone, "a stopped model stays stopped", model)
         is_revoked = model.origin in simulator.revoked
         require(not (is_revoked and controllers), "a revoked node's model is cancelled", model)
         latest = latest_by_name(models)[model.name]
-        is_orphan = model is latest and is_owed(model) and not controllers
+        is_missing = model is latest and not (controllers or model.is_stopped or is_revoked)
+        is_orphan = is_missing and not is_excused(model.is_origin_intact)
         is_one = not is_orphan and not have_met(controllers, controllers)
         require(is_one, "a served model has one controller", model)
         if model is not latest:

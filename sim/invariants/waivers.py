@@ -29,6 +29,8 @@ class Waiver(StrEnum):
     """Results may be missing, because their sink lost its disk after it had stored them."""
     LOST_SERVICE = "lost-service"
     """A service may stall or repeat a turn, because the node that manages it lost its state."""
+    LOST_MODEL = "lost-model"
+    """A model may vanish or return, because the node that served or stopped it lost its state."""
     LOST_LETTERS = "lost-letters"
     """Letters may be lost, repeated or held back, because one of their two ends lost its disk."""
     LOST_PACKETS = "lost-packets"
