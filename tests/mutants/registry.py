@@ -8,7 +8,7 @@ from __future__ import annotations
 import builtins
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any, TypeAlias
 
 Make: TypeAlias = Callable[[Callable[..., Any]], Callable[..., Any]]
@@ -49,6 +49,26 @@ def mutant(does: str, owner: Any, name: str, *, order: bool = False) -> Any:
         return make
 
     return register
+
+
+def together_with(owner: Any, name: str, replacement: Any) -> Any:
+    """Return a decorator, to stand above `mutant`, that makes the bug replace a second attribute.
+
+    It is for a fault against which the code has two defences.
+    """
+
+    def extend(make: Make) -> Make:
+        first = MUTANTS[make.__name__.replace("_", "-")]
+
+        @contextmanager
+        def plant() -> Iterator[None]:
+            with first.plant(), planted(owner, name, lambda original: replacement):
+                yield
+
+        MUTANTS[first.name] = replace(first, plant=plant)
+        return make
+
+    return extend
 
 
 @contextmanager

@@ -1,0 +1,30 @@
+"""The invariant that the jobs of a revoked node are cancelled."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from meshd.core import Effect, Event, TimerFired
+from protocols import LinkMessage
+from protocols.types import Instant
+from sim.engine.host import Host
+from sim.invariants.invariant import Invariant, require
+
+
+class RevokedJobs(Invariant):
+    """Checks that a coordinator goes on with no job whose origin it knows to be revoked."""
+
+    def after_event(
+        self,
+        host: Host,
+        event: Event,
+        message: LinkMessage | None,
+        effects: Sequence[Effect],
+        local_time: Instant,
+    ) -> None:
+        if host.node is None or not isinstance(event, TimerFired):
+            return
+        for job in host.node.scheduler.coordinator.store.running.values():
+            reason = host.node.trust.distrust_reason(job.row.home or host.id)
+            is_trusted = reason != "certificate-revoked"
+            require(is_trusted, "a revoked node's job is cancelled", host.name, job.name)

@@ -1,0 +1,48 @@
+"""Planted bugs in what an accepted job survives, in its identity, and in its checkpoints."""
+
+from __future__ import annotations
+
+from meshd.jobs.acceptance import Durability
+from meshd.jobs.checkpoints import Checkpoints
+from meshd.jobs.coordinator import JobCoordinator
+from meshd.jobs.incarnation import GuardianMemory
+from meshd.jobs.replicator import JobReplicator
+from meshd.jobs.scheduler import Scheduler
+from meshd.replication.state import HardState
+from tests.mutants.registry import mutant, together_with
+
+
+@mutant("a job on a single disk is accepted without a warning", Durability, "is_safe")
+def always_durable(original):
+    return True
+
+
+@mutant("a guardian that never received a job never votes", GuardianMemory, "proves_absence")
+def absent_guardian_abstains(original):
+    return lambda self, request: False
+
+
+@mutant("a guardian that has deleted a job's rows never votes", HardState, "acknowledged")
+def dismissed_guardian_abstains(original):
+    return property(lambda self: self.held if self.held.version else None)
+
+
+@mutant("a guardian that has lost its disk votes", GuardianMemory, "proves_absence")
+def blank_guardian_votes(original):
+    return lambda self, request: True
+
+
+@together_with(JobReplicator, "_is_about_other_job", lambda self, source, message: False)
+@mutant("two jobs with one id share a Raft group", Scheduler, "identity_for")
+def id_is_identity(original):
+    return lambda self, job, now: job
+
+
+@mutant("a shard resumes from a checkpoint of other inputs", Checkpoints, "before_offer")
+def checkpoint_of_other_inputs(original):
+    return lambda self, job, shard: []
+
+
+@mutant("the job of a revoked node goes on", JobCoordinator, "_has_revoked_origin")
+def revoked_job_goes_on(original):
+    return lambda self, job: False
