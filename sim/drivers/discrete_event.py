@@ -391,6 +391,9 @@ def build_world(scenario: Scenario, setting: Topology, seed: int, mode: Mode = "
             work = work_at(setting.lattice, name, work)
         world.add(name, name if setting.is_site(name) else "", work, node.speed)
     world.start(*(name for name in setting.names if name not in asleep))
+    if world.checker:
+        for name in sorted(asleep):  # To other nodes, these are as dead as crashed ones.
+            world.checker.on_killed(world.hosts[name])
     for a, b, light in setting.cables:
         world.connect(a, b, light)
     if isinstance(world, PlannedWorld):

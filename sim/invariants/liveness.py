@@ -120,7 +120,7 @@ def _links(simulator: Simulator, living: list[Host]) -> nx.DiGraph:
                 graph.add_edge(host.name, other.name, delay=delay, ending=ending)
     for host in living:
         for wanted in sorted(_node(host).neighbours.standing_links()):
-            if wanted in by_id:
+            if wanted in by_id and _node(host).neighbours.keeps_standing_link(wanted):
                 there = graph.has_edge(host.name, by_id[wanted].name)
                 require(there, "a standing link is re-established", host.name, by_id[wanted].name)
     plan = simulator.plan

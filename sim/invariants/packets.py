@@ -120,9 +120,8 @@ class ForwardingRules(Invariant):
         )
         there = host.links.get(link)
         if there is not None and host.clock is None and host.backlog is None:
-            require(
-                there.channel.open_at(local_time), "no packet is sent outside a contact", packet.id
-            )
+            is_open = there.channel.open_at(local_time) or _is_standing(host, link)
+            require(is_open, "no packet is sent outside a contact", packet.id)
             key = (host.index, packet.destination, packet.id, hops)
             self.reached["a packet was sent again"] += key in self._sent
             self._sent.add(key)
@@ -135,6 +134,12 @@ class ForwardingRules(Invariant):
         assert host.node is not None
         seen = packet in self._forged or (packet, hop) in host.node.forwarder.tables().seen
         require(seen, "a node records every packet that it accepts", host.name, packet, hop)
+
+
+def _is_standing(host: Host, link: LinkId) -> bool:
+    """Return whether a link ignores the contact plan, as a bootstrap link does."""
+    assert host.node is not None
+    return any(each.link == link and each.standing for each in host.node.neighbours.view())
 
 
 class CustodyConservation(Invariant):
