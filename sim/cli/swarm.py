@@ -161,9 +161,9 @@ def _show(campaign: CampaignResult, wall_s: float, missing: tuple[str, ...]) -> 
         print_verdict("never", name, good=False)
     for result in campaign.failed:
         print_verdict("broken", f"seed {result.seed}: {result.details[:400]}", good=False)
-        print_line(
-            f"  meshsim swarm --from {result.seed} --seeds 1; meshsim shrink --seed {result.seed}"
-        )
+        seed = result.seed
+        print_line(f"  meshsim swarm --from {seed} --seeds 1; meshsim shrink --seed {seed}")
+        print_line(f"  meshsim history --seed {seed}")
     if not campaign.failed and not missing:
         print_verdict("every invariant held", good=True)
 

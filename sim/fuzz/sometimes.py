@@ -29,6 +29,7 @@ SOMETIMES = (
     "a link ended: silent",
     "a link ended: contact-ended",
     "a dial failed",
+    "a seed was dialled",
     # membership
     "a node was held for gone",
     "a node was doubted and cleared",
@@ -42,6 +43,7 @@ SOMETIMES = (
     "a job was retried",
     "a job was split into child jobs",
     "the sink of a job was lost for good",
+    "a node was idle beside a long queue",
     "a job found no candidates",
     "nodes were asked when they could start",
     "a shard was fed by others",
