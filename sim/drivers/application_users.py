@@ -173,7 +173,8 @@ class ApplicationUsers:
             name=model.name,
             origin=model.origin.node,
             is_stopped=bool(model.stops),
-            is_stop_kept=any(map(has_kept, model.stops)),
+            is_stop_kept=any(map(has_kept, model.stops))
+            or any(self.world.has_learnt_of_end(name, model.id) for name in living),
             is_origin_intact=has_kept(model.origin),
             controllers=[name for name, serving in living.items() if model.is_at(serving)],
             reason=tombstone.reason if tombstone else None,

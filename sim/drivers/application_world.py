@@ -72,6 +72,11 @@ class ApplicationWorld(World):
         return Counter()
 
     @cached_property
+    def _ends_known(self) -> dict[str, set[int]]:
+        """The ids of the models whose tombstones each host has held on its present disk."""
+        return {}
+
+    @cached_property
     def loop(self) -> GuestLoop:
         loop = GuestLoop(self)
         loop.start()
@@ -106,12 +111,16 @@ class ApplicationWorld(World):
     def restore_home(self, host: Host) -> None:
         """Replace the files of a crashed host's applications with their last backup, if any."""
         _copy_folder(self.home_of(host).with_suffix(".backup"), self.home_of(host))
-        self.disk_losses[host.name] += 1
+        self._on_disk_lost(host.name)
 
     def wipe(self, name: str) -> None:
         super().wipe(name)
         shutil.rmtree(self.home_of(self.host(name)), ignore_errors=True)
+        self._on_disk_lost(name)
+
+    def _on_disk_lost(self, name: str) -> None:
         self.disk_losses[name] += 1
+        self._ends_known.pop(name, None)
 
     def close(self) -> None:
         """Stop all applications and remove their files."""
@@ -142,8 +151,20 @@ class ApplicationWorld(World):
     def kill(self, name: str, *, torn: bool = False) -> None:
         super().kill(name, torn=torn)
         if (applications := self.running.pop(name, None)) is not None:
+            self._note_ends(name, applications)
             self.loop.wake()
             applications.life.cancel()
+
+    def _note_ends(self, name: str, applications: HostApplications) -> None:
+        serving = applications.serving if applications.is_serving else None
+        tombstones = serving.controllers.groups.tombstones.all if serving else []
+        self._ends_known.setdefault(name, set()).update(t.term.model for t in tombstones if t.name)
+
+    def has_learnt_of_end(self, name: str, model: int) -> bool:
+        """Return whether a member of a model's group has learnt of its end, and kept its disk."""
+        if name in self.running:
+            self._note_ends(name, self.running[name])
+        return model in self._ends_known.get(name, ())
 
     def handle_event(self, host: Host, event: Event) -> None:
         if isinstance(event, BlobStored) and host.name in self.running:

@@ -71,7 +71,7 @@ class ModelFacts:
     is_stopped: bool
     """Whether a client has stopped the model."""
     is_stop_kept: bool
-    """Whether the node at which it was stopped is alive, and has kept its disk since."""
+    """Whether a member of its group that has learnt of the stop is alive, with the same disk."""
     is_origin_intact: bool
     """Whether the origin is alive, and has kept its disk since it served the model."""
     controllers: list[str]
