@@ -44,6 +44,9 @@ from protocols.sketch import Sketch
 OutFiles: TypeAlias = Annotated[tuple[Cid_, ...], Meta(max_length=1)]
 """The CID of the tar archive of a program's other files in `out/`, or () if it left none."""
 
+RESULTS_LOST = "results-lost"
+"""The code with which a sink reports that it lacks results that it had confirmed."""
+
 
 class Probe(msgspec.Struct, frozen=True, array_like=True, tag="probe"):
     """A coordinator's query of when a node could start some work, which is answered with `Bid`.
@@ -307,7 +310,7 @@ class Release(msgspec.Struct, frozen=True, array_like=True, tag="release"):
 class ResultReady(LastFieldOptional, frozen=True, tag="ready"):
     """The coordinator's request that the job's sink fetch a shard's output from its holder."""
 
-    optional_items = 2
+    optional_items = 3
 
     job: Job_
     shard: ShardIndex
@@ -332,6 +335,11 @@ class ResultReady(LastFieldOptional, frozen=True, tag="ready"):
     """The kind of work that produced the output, or None if the sender runs release 0.1.0."""
     out_files: OutFiles | None = None
     """The program's other files, which the sink fetches too, or None if they are unknown."""
+    confirmed: Count | None = None
+    """Number of the job's results that the sink has confirmed, or None if there is none to check.
+
+    A sink that has fewer has lost its disk, and answers with `RESULTS_LOST`.
+    """
 
 
 class ResultStored(msgspec.Struct, frozen=True, array_like=True, tag="stored"):

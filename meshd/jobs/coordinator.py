@@ -73,6 +73,7 @@ from meshd.routing.router import Router
 from meshd.zones.directory import ZoneDirectory
 from protocols.children import ChildReport
 from protocols.job import (
+    RESULTS_LOST,
     Accept,
     Bid,
     Finished,
@@ -295,6 +296,8 @@ class JobCoordinator:
             if isinstance(message, Accept | Finished):
                 return [note, *self._leases.refuse(job, source, message, refusal, now)]
             return [note]
+        if isinstance(message, ResultUnavailable) and message.code == RESULTS_LOST:
+            return persist_first(self._sink_failover.on_results_lost(job, now))
         if self._splitter and job.split and not isinstance(message, ResultUnavailable):
             if isinstance(message, ResultStored):
                 self._splitter.on_stored(job, message, now)

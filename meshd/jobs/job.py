@@ -88,6 +88,8 @@ class ActiveJob:
     """The numbers of the rows for which the broker is currently choosing a node."""
     count: Counter[Phase] = field(default_factory=Counter)
     """Number of rows in each phase."""
+    stored: int = 0
+    """Number of final results that the current sink has confirmed, in any attempt at the job."""
     unfinished: Counter[NodeId | None] = field(default_factory=Counter)
     """Number of rows that each node has been offered and has not finished yet."""
     run_ns: Duration = 0
@@ -128,6 +130,7 @@ class ActiveJob:
         job.gangs = gangs_of(spec) if job.staged else {}
         for shard in range(len(copies)):
             job.settle_output(shard)
+            job.stored += shards[shard].phase is Phase.DELIVERED and not consumers[shard]
             if spec.keep_going and shards[shard].failures >= spec.failures_max:
                 job.abandon(shard)
         return job
@@ -234,6 +237,8 @@ class ActiveJob:
         self.unfinished[row.holder] += row.phase in _UNFINISHED
         self.count[before] -= 1
         self.count[row.phase] += 1
+        if number < len(self.consumers) and not self.consumers[number]:
+            self.stored += (row.phase is Phase.DELIVERED) - (before is Phase.DELIVERED)
         if row.phase is Phase.WAITING and self.shard_of(number) not in self.abandoned:
             self.waiting[number] = None
         else:

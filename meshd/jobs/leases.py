@@ -573,10 +573,21 @@ class Leases:
             home=None if job.row.home == self._me else job.row.home,
             kind=job.row.spec.work(job.spec_of(number)).kind if self._revision >= 2 else None,
             out_files=row.out_files,
+            confirmed=self._confirmed_results(job),
         )
         sent = self._messenger.send(job.sink, ready, now)
         job.on_sent(sent.packet, number)
         return [sent]
+
+    def _confirmed_results(self, job: ActiveJob) -> int | None:
+        """Return the number of results that a job's sink must have, or None if it cannot check.
+
+        It cannot if the id of a retry is shortened, and so does not lead to the earlier attempts.
+        """
+        if self._replicator and self._replicator.runs_earlier_release(job.sink):
+            return None
+        is_traceable = job.row.retry_of in (None, job.name.partition("~")[0])
+        return job.stored if job.stored and is_traceable else None
 
     def deliver(self, job: ActiveJob, shard: int, result: ShardRow, now: Instant) -> list[Effect]:
         """Mark a shard as delivered to the sink, and release the leases that are no

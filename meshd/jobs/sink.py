@@ -14,7 +14,7 @@ from meshd.jobs.states import RESULT_ROW, ResultRow, result_rows
 from meshd.placement.messenger import JobMessenger
 from protocols.appended import shortened
 from protocols.children import CHILD_MARK
-from protocols.job import ResultReady, ResultStored, ResultUnavailable
+from protocols.job import RESULTS_LOST, ResultReady, ResultStored, ResultUnavailable
 from protocols.types import HOUR, SECOND, Cid, Instant, JobId, NodeId
 
 FETCH_NS = 60 * SECOND
@@ -111,6 +111,8 @@ class Sink:
         key = (ready.job, ready.result)
         home = ready.home or scheduler
         row = self.rows.get(key)
+        if ready.confirmed and self._count_results(ready.job) < ready.confirmed:
+            return [self._unavailable(scheduler, ready, RESULTS_LOST, now)]
         if row is not None and row.scheduler == home:
             # A rerun may have produced different bytes, but the first result stored is final.
             return [self._stored(scheduler, ready, row, now)]
@@ -131,6 +133,12 @@ class Sink:
         wanted: list[Effect] = [BlobWanted(cid, ready.holder, FETCH_NS) for cid in _cids(ready)]
         # A later epoch means a new holder. Cancel the fetch from the old one, which may never end.
         return wanted if before is None else [*wanted, *map(BlobUnwanted, _cids(before[1]))]
+
+    def _count_results(self, job: JobId) -> int:
+        """Return the number of stored results of an attempt at a job, and of the other attempts."""
+        first, is_retry, _ = job.partition("~")
+        names = attempt_ids(JobId(first)) if is_retry else (job,)
+        return sum(len(self.by_job.get(name, ())) for name in names)
 
     def forget(self, job: JobId) -> list[Effect]:
         """Delete all results of a job, and cancel the fetches of those that have not arrived."""

@@ -95,10 +95,17 @@ class SinkFailover:
             return []
         return self._replace(job, now) if waited_ns >= LOST_NS * self._router.pace else []
 
-    def _replace(self, job: ActiveJob, now: Instant) -> list[Effect]:
+    def on_results_lost(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Treat a sink that has lost its disk as a new one, so that it gets its results again."""
+        is_handled = not job.stored or self.is_switching(job) or job.name not in self._store.running
+        return [] if is_handled else self._replace(job, now, job.sink)
+
+    def _replace(self, job: ActiveJob, now: Instant, sink: NodeId | None = None) -> list[Effect]:
+        """Make `sink`, or else this node, the job's next sink."""
+        sink = sink or self._me
         if self._replicator and self._replicator.is_replicated(job.name):
-            return self._replicator.propose(job.name, sink_row(job, self._me), now)
-        return self.switch_sink(job, self._me, now)
+            return self._replicator.propose(job.name, sink_row(job, sink), now)
+        return self.switch_sink(job, sink, now)
 
     def switch_sink(self, job: ActiveJob, sink: NodeId, now: Instant) -> list[Effect]:
         """Redirect a job's results to `sink`.

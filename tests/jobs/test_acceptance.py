@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from msgspec.structs import replace
 
 from meshd.core import JobCancelled
 from meshd.jobs import incarnation
@@ -12,7 +13,9 @@ from meshd.jobs.replicator import MESSAGE_LIFETIME_NS
 from meshd.jobs.states import JobStatus
 from meshd.replication.raft import ELECTION_TIMEOUT_NS, LEARNER_NS
 from protocols.guard import RequestVote
+from protocols.jobspec import ShardSpec
 from protocols.types import MILLISECOND, MINUTE, SECOND, JobId
+from sim.engine.modelled_shards import expected_outputs
 from tests.jobs.guarded_jobs import (
     answers,
     full_mesh,
@@ -201,3 +204,20 @@ def test_a_withdrawal_without_a_quorum_is_not_reported_until_it_commits():
     world.run_for(20 * SECOND)
     assert told == [("a", "refused", "withdrawn")]
     assert not world.recorder.jobs[job].reports["offered"]
+
+
+@pytest.mark.parametrize("sink", ["a", "c"])
+def test_a_sink_that_returns_with_an_empty_disk_gets_all_results_again(sink):
+    world = full_mesh()
+    shards = tuple(ShardSpec(command=(str(number),)) for number in range(9))
+    spec = replace(spec_of(world, sink, estimate_s=3.0), shards=shards)
+    job = submit(world, "a", "x", spec)
+    world.run_for(4 * SECOND)
+    assert len(world.node(sink).scheduler.sink.results_of(job)) == 3
+    world.wipe(sink)
+    world.restart(sink)
+    world.connect(sink, "b")
+    world.run_for(MINUTE)
+    assert status_at(world, "b", job) is JobStatus.COMPLETED
+    stored = [world.node(sink).scheduler.sink.result(job, shard) for shard in range(9)]
+    assert stored == expected_outputs(spec)
