@@ -110,7 +110,8 @@ def _model(rng: Random, scope: FaultScope) -> list[Action]:
     if rng.random() < (0.9 if absence is Partition else 0.5):
         source = origin if absence is Partition and rng.random() < 0.8 else ""
         actions.append(StopModel(source=source, at=format_seconds(away_s + rng.uniform(0, 20))))
-        actions += _forgetful_nodes(rng, scope, origin, away_s + 22)
+        if not source:  # A restart would hide a stop that has not crossed the partition.
+            actions += _forgetful_nodes(rng, scope, origin, away_s + 22)
     return actions + _clients(rng, scope)
 
 
