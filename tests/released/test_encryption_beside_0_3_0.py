@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 from collections.abc import Iterator
 from contextlib import closing
 from functools import partial
@@ -42,11 +43,20 @@ def recorded_secrets(mesh: MixedMesh) -> tuple[str, ...]:
     return secrets_in(mesh.folder / "relay.rec")
 
 
+def first_failure_of_a_tunnel(mesh: MixedMesh, node: str) -> str:
+    """Connect to a forward from a to a node, and return the report of how that has ended."""
+    with closing(mesh.client("a").lines_of(f"/v1/tunnels/forward?forwards=0:{node}:80")) as rows:
+        port = next(rows)["address"].split(":")[1]
+        with socket.create_connection(("127.0.0.1", port), HUNG_S):
+            return str(next(row for row in rows if row.get("code")))
+
+
 def test_an_old_relay_carries_what_it_cannot_read(mesh: MixedMesh) -> None:
     line(mesh, "relay", "--require-encryption")
     send_secrets(mesh.folder / "a", mesh.folder / "b")
     ping = meshd("ping", "relay", "--count", "1", home=mesh.folder / "a")
     assert ping.code and "encryption-required" in ping.out + ping.err
+    assert "encryption-required" in first_failure_of_a_tunnel(mesh, "relay")
     assert "cannot encrypt: relay" in meshd("doctor", home=mesh.folder / "a").out
     assert recorded_secrets(mesh) == ()
 

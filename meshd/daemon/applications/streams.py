@@ -20,6 +20,7 @@ from meshd.forwarding.batching import SMALL_BYTES
 from meshd.streams.admission import Admission, may_reopen
 from meshd.streams.connection import SILENCE_MAX_NS, Connection
 from protocols.bounds import DEAD_LINKS_MAX, TEXT_MAX
+from protocols.cipher import ENCRYPTION_REQUIRED
 from protocols.errors import MeshError, ProtocolError
 from protocols.features import STREAM_PORT, STREAMS
 from protocols.forward import PacketIds
@@ -460,16 +461,22 @@ class MeshStreams:
             stream.reset(error)
 
     def _on_lost(self, lost: PayloadLost) -> None:
-        """Fail the streams that are still being opened to a destination that has no route.
+        """Fail the streams that are still being opened to a refused or unreachable destination.
 
         Established streams stay open and keep retransmitting until a route appears or they time
         out.
         """
+        name = self._context.names.name_of(lost.destination)
         if lost.code in ("no-route", "unknown-node", "expires-before-arrival"):
-            message = f"no route leads to {self._context.names.name_of(lost.destination)} now"
-            for stream in tuple(self._streams.get(lost.destination, {}).values()):
-                if stream.connection.target is not None:
-                    stream.reset(MeshError("no-route", message), notify_peer=False)
+            error = MeshError("no-route", f"no route leads to {name} now")
+        elif lost.code == ENCRYPTION_REQUIRED:
+            message = f"a stream to {name} would not be encrypted; upgrade its older end"
+            error = MeshError(ENCRYPTION_REQUIRED, message)
+        else:
+            return
+        for stream in tuple(self._streams.get(lost.destination, {}).values()):
+            if stream.connection.target is not None:
+                stream.reset(error, notify_peer=False)
 
     def _make_room(self, node: NodeId, target: Target, senders_max: int) -> MeshError | None:
         """Return None if a new stream with a node may open, or else the error that refuses it.
