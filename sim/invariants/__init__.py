@@ -27,6 +27,7 @@ from sim.invariants.outages import OutagePlanning
 from sim.invariants.packets import CustodyConservation, ForwardingRules, SourceAuthenticity
 from sim.invariants.records import RecordAuthorization, RecordMonotonicity
 from sim.invariants.replication import ReplicationSafety
+from sim.invariants.revoked_jobs import RevokedJobs
 from sim.invariants.services import ServiceContinuity
 
 INVARIANTS: tuple[type[Invariant], ...] = (
@@ -46,6 +47,7 @@ INVARIANTS: tuple[type[Invariant], ...] = (
     CheckpointOwnership,
     FetchRetries,
     ServiceContinuity,
+    RevokedJobs,
     JobDurability,
     FailureIsolation,
     IdleSlots,
