@@ -8,8 +8,10 @@ import json
 import protocols
 from meshd.adapters.identity import Identity, SignatureCache, verify
 from meshd.adapters.packet_auth import PairwiseMac
+from meshd.adapters.packet_cipher import PairwiseCipher
 from meshd.sky import parse_time
 from protocols.bounds import CHUNK_BYTES_MAX
+from protocols.cipher import decrypt_packet, encrypt_packet
 from protocols.forward import Hop, Packet, authentic, is_authentic
 from protocols.record import DOMAIN, Presence, Statement, sign
 from protocols.types import SECOND, NodeId, PacketId
@@ -20,7 +22,7 @@ AT = parse_time("2026-01-01T12:00:00Z")
 
 
 def rows() -> list[Row]:
-    return packets() + codes() + signatures()
+    return packets() + codes() + ciphers() + signatures()
 
 
 def packets() -> list[Row]:
@@ -76,6 +78,29 @@ def codes() -> list[Row]:
         times = per_call(proved), per_call(signed, calls=50)
         label = f"add and verify the MAC of {size:,} B"
         results.append(Row(label, times[0], "Ed25519 sign and verify", times[1]))
+    return results
+
+
+def ciphers() -> list[Row]:
+    """Time the encryption of a packet against the MAC that a packet in plain text gets."""
+    sender, receiver = (Identity.from_seed(bytes([number]) * 32) for number in (1, 2))
+    macs = PairwiseMac(sender).authenticate, PairwiseMac(receiver).authenticate
+    ends = PairwiseCipher(sender), PairwiseCipher(receiver)
+    results = []
+    for size in (256, CHUNK_BYTES_MAX):
+        name = PacketId("p" * 30)
+        packet = Packet(name, sender.node_id, receiver.node_id, "app", bytes(size), AT, AT, 64)
+
+        def encrypted(packet: Packet = packet) -> bool:
+            sealed = encrypt_packet(packet, ends[0])
+            return sealed is not None and decrypt_packet(sealed, ends[1]) is not None
+
+        def proved(packet: Packet = packet) -> bool:
+            return is_authentic(authentic(packet, macs[0]), receiver.node_id, macs[1])
+
+        assert encrypted()
+        label = f"encrypt and decrypt {size:,} B"
+        results.append(Row(label, per_call(encrypted), "add and verify the MAC", per_call(proved)))
     return results
 
 
