@@ -77,24 +77,23 @@ class SinkFailover:
         return self._replace(job, now)
 
     def replace_if_unanswered(self, job: ActiveJob, shard: int, now: Instant) -> list[Effect]:
-        """Replace the sink of an unsplit job in a lattice if a result has waited for `LOST_NS`.
+        """Replace the sink of an unsplit job if a result has waited for `LOST_NS`.
 
-        The time counts only while the sink is silent although it should be reachable.
+        The time counts only while the sink is silent and no verdict on it can be expected.
         """
-        lattice = lattice_of(self._router)
         since = job.watches[shard].first_announced_at
-        if lattice is None or since is None or job.sink == self._me or self.is_switching(job):
+        if since is None or job.sink == self._me or self.is_switching(job):
             return []
         waited_ns = now - max(since, job.sink_heard_at)
         if waited_ns < LOST_NS // 8:  # A sink usually answers sooner, so skip the geometry.
             return []
-        site = self._router.site(job.sink)
-        is_dark = site is not None and not _has_links(lattice, site, now - now % SECOND)
-        if is_dark or self._router.outages.is_avoided(job.sink, now, by_laser=False):
+        is_avoided = self._router.outages.is_avoided(job.sink, now, by_laser=False)
+        if is_avoided or not self._is_unwatched(job.sink, now):
             job.sink_heard_at = now
             return []
         return self._replace(job, now) if waited_ns >= LOST_NS * self._router.pace else []
 
+<<<<<<< HEAD
     def on_results_lost(self, job: ActiveJob, now: Instant) -> list[Effect]:
         """Treat a sink that has lost its disk as a new one, so that it gets its results again."""
         is_handled = not job.stored or self.is_switching(job) or job.name not in self._store.running
@@ -103,6 +102,21 @@ class SinkFailover:
     def _replace(self, job: ActiveJob, now: Instant, sink: NodeId | None = None) -> list[Effect]:
         """Make `sink`, or else this node, the job's next sink."""
         sink = sink or self._me
+=======
+    def _is_unwatched(self, sink: NodeId, now: Instant) -> bool:
+        """Return whether only its silence can show that a sink is lost.
+
+        In a lattice that holds whenever it should have links. Elsewhere it holds for a sink without
+        a site to which no node has a link, as when it is revoked or its neighbour was wiped.
+        """
+        site = self._router.site(sink)
+        if (lattice := lattice_of(self._router)) is not None:
+            return site is None or _has_links(lattice, site, now - now % SECOND)
+        peers_of = self._router.peers_of
+        return site is None and not any(sink in peers_of(peer, now) for peer in peers_of(sink, now))
+
+    def _replace(self, job: ActiveJob, now: Instant) -> list[Effect]:
+>>>>>>> 827bfe1e (Replace a sink that no neighbour is left to report)
         if self._replicator and self._replicator.is_replicated(job.name):
             return self._replicator.propose(job.name, sink_row(job, sink), now)
         return self.switch_sink(job, sink, now)

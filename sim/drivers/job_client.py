@@ -1,4 +1,4 @@
-"""The simulated client that submits, cancels, retries and forgets jobs under the `heap` driver.
+"""The simulated client that submits, cancels and retries jobs under the `heap` driver.
 
 It makes the checks of `meshd/daemon/handlers/jobs.py` first. A request that a daemon would refuse,
 or whose node is down, has no effect.
@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from meshd.core import JobCancelled, JobForgotten, JobRetried
+from meshd.core import JobCancelled, JobRetried
 from meshd.jobs.attempts import RETRYABLE, next_attempt_id
 from meshd.jobs.states import JobStatus, JobView
 from meshd.names import did_you_mean
 from protocols.types import JobId
 from sim.engine.host import Host
 from sim.outcomes.recorder import JobLog
-from sim.scenario.actions import Cancel, Forget, Retry, Submit
+from sim.scenario.actions import Cancel, Retry, Submit
 from sim.scenario.errors import ScenarioError
 from sim.scenario.workload import each_job_file
 from sim.world import World, submit_job
@@ -33,7 +33,6 @@ class JobClient:
             Submit: self._submit,
             Cancel: self._cancel,
             Retry: self._retry,
-            Forget: self._forget,
         }
         """The handler of each action type that the client can perform."""
 
@@ -74,17 +73,6 @@ class JobClient:
         world.recorder.jobs.setdefault(key, attempt_log)
         world.inject(host, JobRetried(view.job))
         return key
-
-    def _forget(self, action: Forget) -> None:
-        world = self._world
-        key = self._key_of(action.job)
-        log = world.recorder.jobs[key]
-        host = world.hosts[self._submitted[key][0].source]
-        view = _latest_attempt(host, log)
-        if view is not None and view.row.status is not JobStatus.RUNNING:
-            key = world.recorder.job_key(view.job, log.node)
-            world.recorder.jobs.get(key, log).is_forgotten = True
-            world.inject(host, JobForgotten(view.job))
 
     def _key_of(self, job: str) -> JobId:
         """Return the recorder's key of the first job that has this id or name.

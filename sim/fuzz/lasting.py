@@ -26,7 +26,6 @@ from sim.scenario.actions import (
     Cancel,
     Destroy,
     Drain,
-    Forget,
     Kill,
     Outage,
     Pause,
@@ -140,10 +139,10 @@ class LastingFaults:
         self.jobs = [replace(job, strict=rng.choice(("", "2s", "20s"))) for job in self.jobs]
 
     def _requests(self, rng: Random) -> None:
-        """Cancel some jobs soon after their submission. Retry most of those, and forget a few."""
+        """Cancel some jobs soon after their submission. Retry most of those."""
         for job in self.jobs:
             at_s = parse_duration(job.at) / SECOND + rng.uniform(0.05, 2 * job.estimate_s + 0.1)
-            for request, probability in ((Cancel, 0.7), (Retry, 0.7), (Forget, 0.15)):
+            for request, probability in ((Cancel, 0.7), (Retry, 0.7)):
                 if rng.random() < probability and at_s < self._scope.finish_s:
                     self.timeline.append(request(job=job.name, at=format_seconds(at_s)))
                     at_s += rng.uniform(0.1, 12.0)

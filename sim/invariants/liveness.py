@@ -370,7 +370,7 @@ def _check_recoverable(simulator: Simulator, host: Host) -> None:
     fresh.handle(Started(tuple(sorted(host.rows.items()))), simulator.now)
     about = "a restarted node recovers its state"
     require(fresh.scheduler.sink.view() == node.scheduler.sink.view(), about, host.name, "results")
-    wanted = [each.neighbours.standing_links() for each in (fresh, node)]
+    wanted = [_stored_links(each) for each in (fresh, node)]
     require(wanted[0] == wanted[1], about, host.name, "links")
     numbered = fresh.gossip.tables().own_sequence >= node.gossip.tables().own_sequence
     require(numbered, about, host.name, "sequence")
@@ -380,6 +380,12 @@ def _check_recoverable(simulator: Simulator, host: Host) -> None:
         same = there is not None and _durable_state(there) == _durable_state(view)
         require(same, about, host.name, there, view)
     require(not jobs, about, host.name, jobs)
+
+
+def _stored_links(node: Node) -> dict[NodeId, tuple[str, ...]]:
+    """Return the standing links that users have requested, without those that serve to join."""
+    links = node.neighbours.standing_links()
+    return {peer: links[peer] for peer in links if node.neighbours.keeps_standing_link(peer)}
 
 
 def _durable_state(view: JobView) -> object:

@@ -96,8 +96,6 @@ class JobSurvival:
         is_kept = not log.is_strict or log.durable_among > 0
         require(is_kept, "a strict submission is accepted only when it is durable", log.job)
         view = job_view(self._remaining, log.job, log.node)
-        if view is None and log.is_forgotten:
-            return
         is_over = view is not None and view.row.status is not JobStatus.RUNNING
         if not is_over and waive(self._reached, Waiver.LOST_MAJORITY, not has_majority):
             return
@@ -133,8 +131,7 @@ class JobSurvival:
                 self._reached, Waiver.UNVERIFIED_RESULT, shard.index in unchecked
             )
             require(is_right, "a result is correct for its inputs", view.job, shard)
-            if not log.is_forgotten:
-                self._check_stored(view, shard.index, expected, shard.index in unchecked)
+            self._check_stored(view, shard.index, expected, shard.index in unchecked)
 
     def _check_stored(self, view: JobView, shard: int, expected: Cid, is_unchecked: bool) -> None:
         sink = self._simulator.host_of(view.sink)

@@ -184,8 +184,6 @@ class JobLog:
     """Number of guardians that the job should have if it was acknowledged as durable, else 0."""
     is_cancel_requested: bool = False
     """Whether a client has asked the job's coordinator to cancel it."""
-    is_forgotten: bool = False
-    """Whether a client has asked the job's origin to delete it."""
 
 
 def job_outcome(log: JobLog, view: JobView | None, name_of: NameOf) -> JobOutcome:

@@ -135,10 +135,6 @@ class Retry(_JobAction, frozen=True, kw_only=True, tag="retry"):
     """An action that starts the next attempt at a failed or cancelled job, at its origin."""
 
 
-class Forget(_JobAction, frozen=True, kw_only=True, tag="forget"):
-    """An action that deletes a job that has ended, and its results, from its origin."""
-
-
 class Serve(_Action, frozen=True, kw_only=True, tag="serve"):
     """An action that starts a stateful service, managed by the node `from`.
 
@@ -513,7 +509,6 @@ Action: TypeAlias = (
     | Submit
     | Cancel
     | Retry
-    | Forget
     | Serve
     | OpenStream
     | ServeModel

@@ -94,11 +94,6 @@ def test_a_cancelled_job_is_completed_by_its_retry() -> None:
     ]
 
 
-def test_a_forgotten_job_leaves_no_results() -> None:
-    world, _ = run(ring(JOB, {"at": "10s", "do": "forget"}))
-    assert not world.node("a").scheduler.sink.view()
-
-
 def test_a_request_about_an_unknown_job_is_refused() -> None:
     with pytest.raises(ScenarioError, match="no job with the id or name 'jbo'"):
         run(ring(JOB, {"at": "4s", "do": "cancel", "job": "jbo"}))
