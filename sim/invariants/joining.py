@@ -18,10 +18,10 @@ from protocols.types import MILLISECOND, SECOND, Instant, NodeId
 from sim.engine.host import Host
 from sim.invariants.invariant import Invariant, require
 
-IDLE_MAX_NS = 25 * SECOND
+IDLE_MAX_NS = 22 * SECOND
 """Longest time for which a node may idle beside a long queue. It exceeds the longest backoff."""
 
-LONG_QUEUE_NS = 15 * SECOND
+LONG_QUEUE_NS = 8 * SECOND
 """Expected wait from which a queue is certainly worth stealing from."""
 
 SHARD_MAX_NS = 10 * SECOND
@@ -114,6 +114,12 @@ def _has_short_link(node: Node, peer: Node) -> bool:
     return any(each.ready and each.delay_ns <= DELAY_MAX_NS for each in links)
 
 
+def _is_near(node: Node, other: NodeId, now: Instant) -> bool:
+    """Return whether a node has a route to another that waits for no contact."""
+    path = node.router.predict(node.config.node, other, now)
+    return path is not None and not path.is_estimate and path.arrive - now < SECOND
+
+
 def _queue_of(node: Node) -> list[HeldShard]:
     held = node.scheduler.runner.held.values()
     return [shard for shard in held if shard.state in (RunState.FETCHING, RunState.QUEUED)]
@@ -122,7 +128,9 @@ def _queue_of(node: Node) -> list[HeldShard]:
 def _has_long_queue(node: Node) -> bool:
     """Return whether the last shard of a node's queue must wait for `LONG_QUEUE_NS` or more."""
     ahead_ns = sum(expected_run_ns(shard.offer) for shard in _queue_of(node)[:-1])
-    return ahead_ns >= LONG_QUEUE_NS * max(1, node.config.work.slots) and not node.is_drained
+    slots = max(1, node.config.work.slots)
+    wait_ns = (ahead_ns - (slots - 1) * SHARD_MAX_NS) // slots  # the bound of list scheduling
+    return wait_ns >= LONG_QUEUE_NS and not node.is_drained
 
 
 def _may_move(
@@ -146,9 +154,7 @@ def _may_move(
         and offer.kind in thief.config.work.kinds
         and job.shards[offer.shard].phase is Phase.HELD
         and me not in job.watches[offer.shard].declined
-        and _are_linked(coordinator, victim)
-        and (_are_linked(coordinator, thief) or coordinator is victim)
-        and job.sink in (coordinator.config.node, victim.config.node, me)
+        and all(_is_near(coordinator, node, now) for node in (victim.config.node, me, job.sink))
         and coordinator.scheduler.loads.reputation.trusts(me, now)
         and thief.scheduler.loads.reputation.trusts(victim.config.node, now)
         and not {me, victim.config.node} & {*coordinator.router.suspects, *thief.router.suspects}
