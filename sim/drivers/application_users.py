@@ -147,12 +147,10 @@ class ApplicationUsers:
     def _model_reached(self, host: Host, name: str, living: dict[str, Serving]) -> _Model | None:
         """Return the model of the controller that a node's look-up of a name leads to, if any."""
         try:
-            keeper = self.world.name_of(find_model(self.world.context_of(host), name).controller)
+            node = self.world.name_of(find_model(self.world.context_of(host), name).controller)
         except NotFound:
             return None
-        return next(
-            (m for m in self._models if m.name == name and m.is_at(living.get(keeper))), None
-        )
+        return next((m for m in self._models if m.name == name and m.is_at(living.get(node))), None)
 
     def _living_serving(self) -> dict[str, Serving]:
         """Return the model serving of each running node that has started it and is not revoked."""
