@@ -5,19 +5,32 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
+from protocols.types import SECOND
 from sim.history.entries import (
     CancelJob,
     ForgetJob,
+    InjectFault,
     ReadGuardians,
     ReadJob,
     ReadResults,
     StartJob,
 )
-from sim.history.operations import Anomaly, Operation, Operations, anomaly, grouped
+from sim.history.operations import (
+    DISK_LOSSES,
+    NODE_LOSSES,
+    Anomaly,
+    Operation,
+    Operations,
+    anomaly,
+    grouped,
+)
 from sim.history.promises import KEPT, ONE_RESULT, STOP_IS_FINAL
 
 ENDS = ("completed", "failed", "cancelled")
 """The statuses that a job's guardians have agreed on. `unknown` says that they could not."""
+
+IN_TRANSIT_NS = 35 * SECOND
+"""Time after which a sink stores no more results that were announced before it lost its disk."""
 
 
 def check_jobs(operations: Operations) -> Iterator[Anomaly]:
@@ -156,7 +169,8 @@ class _Job:
     ) -> Iterator[Anomaly]:
         """Check that the sink of a completed job has all its results, as the job lists them."""
         sink = completed.value.sink
-        if sink in self.operations.lost_disks(self.submits[0].begin):
+        is_lost = sink in self.operations.lost_disks(self.submits[0].begin)
+        if is_lost and not (submit.value.attempt == 1 and self._has_noticed_loss(sink)):
             return
         read = next((each for each in self.results if each.final and each.node == sink), None)
         outputs = read.value.outputs if read else {}
@@ -171,6 +185,15 @@ class _Job:
                 what = f"{completed.node} and {sink} disagree on shard {shard} of job {self.name}"
                 yield anomaly(ONE_RESULT, what, completed, read)
                 return
+
+    def _has_noticed_loss(self, sink: str) -> bool:
+        """Return whether a sink was offered a result of the job after it last lost its disk."""
+        faults = [fault for fault in self.operations.all(InjectFault) if fault.node == sink]
+        lost_at = max(fault.invoked_at for fault in faults if fault.value.kind in DISK_LOSSES)
+        if sink in self.operations.struck(NODE_LOSSES) or self.operations.struck(["skew"]):
+            return False
+        stored = (read for read in self.results if read.node == sink and not read.final)
+        return any(read.invoked_at > lost_at + IN_TRANSIT_NS for read in stored)
 
     # --- one result for each shard --------------------------------------------------------------
 

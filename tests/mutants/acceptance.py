@@ -8,6 +8,7 @@ from meshd.jobs.coordinator import JobCoordinator
 from meshd.jobs.incarnation import GuardianMemory
 from meshd.jobs.replicator import JobReplicator
 from meshd.jobs.scheduler import Scheduler
+from meshd.jobs.sink_failover import SinkFailover
 from meshd.replication.state import HardState
 from tests.mutants.registry import mutant, together_with
 
@@ -41,6 +42,11 @@ def id_is_identity(original):
 @mutant("a shard resumes from a checkpoint of other inputs", Checkpoints, "before_offer")
 def checkpoint_of_other_inputs(original):
     return lambda self, job, shard: []
+
+
+@mutant("a sink that has lost its disk gets no result again", SinkFailover, "on_results_lost")
+def lost_results_stay_lost(original):
+    return lambda self, job, now: []
 
 
 @mutant("the job of a revoked node goes on", JobCoordinator, "_has_revoked_origin")

@@ -141,6 +141,13 @@ def test_a_completed_job_has_every_result_at_its_sink_unless_that_lost_its_disk(
     assert broken(SUBMIT, fault("wipe", "s"), DONE, partial) == []
 
 
+def test_a_sink_that_is_wiped_while_its_job_runs_gets_its_results_again():
+    wiped = (SUBMIT, ("s", ReadResults("j", {0: "x"})), fault("wipe", "s"))
+    rest = (("s", ReadResults("j", {1: "y"})), DONE, ("s", ReadResults("j", {1: "y"}), "final"))
+    assert broken(*wiped, *[("a", RUNNING)] * 20, *rest) == [KEPT]
+    assert broken(*wiped, *rest) == []  # The last result may have been announced before.
+
+
 def test_a_job_may_be_cancelled_on_request_or_with_its_origin():
     ended = ("b", CANCELLED, "final")
     assert broken(SUBMIT, ("a", CancelJob("j"), "unknown"), ended) == []

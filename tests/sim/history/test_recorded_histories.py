@@ -12,7 +12,14 @@ from sim.fuzz.histories import history_of_run
 from sim.history.checker import check_history
 from sim.history.entries import PostLetter, ReceiveLetter, StartJob, parse_history
 from sim.history.operations import Operations
-from sim.history.promises import KEPT, LETTERS_ONCE, ONE_RESULT, STOP_IS_FINAL
+from sim.history.promises import (
+    BYTES_ONCE,
+    KEPT,
+    LETTERS_ONCE,
+    ONE_MODEL,
+    ONE_RESULT,
+    STOP_IS_FINAL,
+)
 from sim.scenario.actions import Kill, Post, Submit
 from tests.mutants.hunt import MUTANTS, SCENARIOS, stored_for
 from tests.stored_scenarios import StoredScenario
@@ -34,6 +41,10 @@ def operations_in(*timeline, **changes):
         ("stream-numbers-restart", KEPT),
         ("results-mixed-on-restart", ONE_RESULT),
         ("cancellation-not-persisted", STOP_IS_FINAL),
+        ("always-durable", KEPT),
+        ("id-is-identity", KEPT),
+        pytest.param("old-ticket-accepted", BYTES_ONCE, marks=pytest.mark.long),
+        pytest.param("name-conflict-ignored", ONE_MODEL, marks=pytest.mark.long),
         pytest.param("letters-not-restored", KEPT, marks=pytest.mark.long),
         pytest.param("read-twice", LETTERS_ONCE, marks=pytest.mark.long),
     ],
