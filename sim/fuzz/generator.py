@@ -25,7 +25,7 @@ from sim.faults.registry import (
     format_seconds,
 )
 from sim.fuzz.applications import application_actions
-from sim.fuzz.lasting import LastingFaults
+from sim.fuzz.lasting import LATE_BACKLOG, LastingFaults
 from sim.fuzz.topologies import (
     RandomTopology,
     generate_lattice_topology,
@@ -132,13 +132,15 @@ def _recovery_s(mesh: RandomTopology, timeline: list[Action], lasting: LastingFa
     """Return the time that a mesh has to recover, and to finish its work.
 
     It is doubled if a job's sink is gone for good, since a sink is replaced after two minutes. It
-    is also doubled for a long service in a mesh with contact gaps, since any turn may meet a gap.
+    is also doubled for a long service in a mesh with contact gaps, since any turn may meet a gap,
+    and for a backlog that begins as the faults end.
     """
     services = (action for action in timeline if isinstance(action, Serve))
     longest_ns = max((each.turns * parse_duration(each.every) for each in services), default=0)
     is_long = longest_ns > RECOVERY_S * SECOND // 3 and mesh.fields.get("contacts")
     loses_sink = any(job.sink in lasting.gone for job in lasting.jobs)
-    return 2 * RECOVERY_S if is_long or loses_sink else RECOVERY_S
+    has_backlog = any(job.name == LATE_BACKLOG for job in lasting.jobs)
+    return 2 * RECOVERY_S if is_long or loses_sink or has_backlog else RECOVERY_S
 
 
 def _mesh(seed: int, rng: Random, lasts_s: int) -> RandomTopology:

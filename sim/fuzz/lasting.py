@@ -42,6 +42,9 @@ LASTING_FAULTS = ("permanent loss", "lost disk", "revocation", "late joiner", "d
 DEADLINE_S = 3_600.0
 """Deadline of every generated job, which no run reaches."""
 
+LATE_BACKLOG = "late backlog"
+"""Name of the job that is queued when the faults end, and so needs more time to finish."""
+
 
 class LastingFaults:
     """Adds permanent faults, users' requests and aimed sequences to the scenario of one seed.
@@ -81,6 +84,7 @@ class LastingFaults:
             "colliding ids": (0.10, self._colliding_ids),
             "lost sink": (0.05, self._lost_sink),
             "backlog": (0.08, self._backlog),
+            "late backlog": (0.15, self._late_backlog),
             "split job": (0.20, self._split_job),
             "permanent loss": (0.12, self._permanent_loss),
             "lost disk": (0.15, self._lost_disk),
@@ -161,6 +165,20 @@ class LastingFaults:
                 self._add("drain", Drain(nodes=(name,), lasting=format_seconds(back_s - 7)), 7)
             case _:
                 self._add("crash", Kill(nodes=(name,), lasting=format_seconds(back_s - 7)), 7)
+
+    def _late_backlog(self, rng: Random) -> None:
+        """Queue a minute of work in a small mesh, just before a drain and all other faults end.
+
+        No fault can then excuse the drained node for staying idle.
+        """
+        names = [name for name in self._scope.names if name not in self.gone]
+        if not 2 <= len(names) <= 5 or self._mesh.shape in ("sky", "lattice"):
+            return
+        source, drained = rng.sample(names, 2)
+        end_s = self._scope.finish_s
+        shards = 7 * (len(names) - 1)
+        self._submit(rng, LATE_BACKLOG, end_s - 1.5, source=source, shards=shards, estimate_s=8.0)
+        self._add("drain", Drain(nodes=(drained,), lasting="3s"), end_s - 3)
 
     def _split_job(self, rng: Random) -> None:
         """Submit a job that is too large for one coordinator. Only a lattice splits jobs."""
