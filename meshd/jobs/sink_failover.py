@@ -93,16 +93,6 @@ class SinkFailover:
             return []
         return self._replace(job, now) if waited_ns >= LOST_NS * self._router.pace else []
 
-<<<<<<< HEAD
-    def on_results_lost(self, job: ActiveJob, now: Instant) -> list[Effect]:
-        """Treat a sink that has lost its disk as a new one, so that it gets its results again."""
-        is_handled = not job.stored or self.is_switching(job) or job.name not in self._store.running
-        return [] if is_handled else self._replace(job, now, job.sink)
-
-    def _replace(self, job: ActiveJob, now: Instant, sink: NodeId | None = None) -> list[Effect]:
-        """Make `sink`, or else this node, the job's next sink."""
-        sink = sink or self._me
-=======
     def _is_unwatched(self, sink: NodeId, now: Instant) -> bool:
         """Return whether only its silence can show that a sink is lost.
 
@@ -115,8 +105,14 @@ class SinkFailover:
         peers_of = self._router.peers_of
         return site is None and not any(sink in peers_of(peer, now) for peer in peers_of(sink, now))
 
-    def _replace(self, job: ActiveJob, now: Instant) -> list[Effect]:
->>>>>>> 827bfe1e (Replace a sink that no neighbour is left to report)
+    def on_results_lost(self, job: ActiveJob, now: Instant) -> list[Effect]:
+        """Treat a sink that has lost its disk as a new one, so that it gets its results again."""
+        is_handled = not job.stored or self.is_switching(job) or job.name not in self._store.running
+        return [] if is_handled else self._replace(job, now, job.sink)
+
+    def _replace(self, job: ActiveJob, now: Instant, sink: NodeId | None = None) -> list[Effect]:
+        """Make `sink`, or else this node, the job's next sink."""
+        sink = sink or self._me
         if self._replicator and self._replicator.is_replicated(job.name):
             return self._replicator.propose(job.name, sink_row(job, sink), now)
         return self.switch_sink(job, sink, now)
