@@ -23,6 +23,7 @@ from meshd.forwarding.seeds import BOOTSTRAP_ROW, OLDER_ROW
 from meshd.forwarding.standing_links import STANDING_ROW
 from meshd.gossip.gossip import SEQUENCE_ROW
 from meshd.gossip.saved_statements import SAVED_ROW
+from meshd.jobs.departed import DEPARTED_ROW
 from meshd.jobs.replicated_rows import JOB_KEY, RecordCheck
 from meshd.jobs.replicator import GUARD_ROW
 from meshd.jobs.scheduler import CRAFT_ROW
@@ -61,7 +62,7 @@ _VALUE_READERS: dict[str, Callable[[bytes], object]] = {
     CUSTODY_ROW: protocols.LINK.decode,
     SAVED_ROW: lambda value: decode_entry(_decode(value, type=Record)),
     LETTER_ROW: partial(_decode, type=PostedLetter),
-    TAKEN_ROW: partial(msgspec.json.decode, type=Nanoseconds),
+    **dict.fromkeys((TAKEN_ROW, DEPARTED_ROW), partial(msgspec.json.decode, type=Nanoseconds)),
     **dict.fromkeys((MAIL_ROW, EARLY_ROW), partial(_decode, type=StoredLetter)),
     **dict.fromkeys(
         (SEQUENCE_ROW, COUNT_ROW, STREAM_ROW, SITE_ROW), partial(msgspec.json.decode, type=Count)

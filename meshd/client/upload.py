@@ -67,11 +67,14 @@ def submit_job(
 
 
 def _submit_strictly(client: Client, body: dict[str, Any], strict_s: float) -> dict[str, Any]:
-    """Send a strict submission, under an id that makes it safe to repeat if no answer comes."""
+    """Send a strict submission, under an id that makes it safe to repeat if no answer comes.
+
+    The daemon may take the timeout twice, if it first has to wait for an earlier submission.
+    """
     job = body["id"] or secrets.token_hex(8)
     try:
         return dict(
-            client.patient(strict_s).post("/v1/jobs", **body | {"id": job}, strict_s=strict_s)
+            client.patient(2 * strict_s).post("/v1/jobs", **body | {"id": job}, strict_s=strict_s)
         )
     except MeshError as error:
         if error.code == "bad-request" and "unknown field `strict_s`" in error.message:

@@ -53,6 +53,9 @@ class StrictSubmissions:
         self._running = running
         self._withdraw_at: dict[JobId, Instant] = {}
 
+    def __contains__(self, job: JobId) -> bool:
+        return job in self._withdraw_at
+
     def add(self, job: JobId, withdraw_at: Instant) -> None:
         self._withdraw_at[job] = withdraw_at
 

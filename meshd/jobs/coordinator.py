@@ -33,7 +33,7 @@ from meshd.jobs import attempts, stages
 from meshd.jobs.acceptance import StrictSubmissions
 from meshd.jobs.batches import ShardBatcher
 from meshd.jobs.dispatcher import BATCHED, LIGHT_BYTES, ShardDispatcher
-from meshd.jobs.identity import JOB_EXISTS, WITHDRAWN, stem_of
+from meshd.jobs.identity import JOB_EXISTS, WITHDRAWN, is_void, stem_of
 from meshd.jobs.job import ActiveJob, JobLog
 from meshd.jobs.last_voters import LastVoters
 from meshd.jobs.leases import Leases
@@ -156,6 +156,11 @@ class JobCoordinator:
         job = self.store.jobs.get(name)
         return job.view() if job else None
 
+    def is_undecided(self, name: JobId) -> bool:
+        """Return whether a strict submission may still be either accepted or withdrawn."""
+        end = self._replicator.proposed_end(name) if self._replicator else None
+        return name in self._strict or (end is not None and end.code == WITHDRAWN)
+
     def log(self, name: JobId) -> JobLog:
         """Return a job's buffered log output, which is empty if the job is unknown."""
         job = self.store.jobs.get(name)
@@ -196,7 +201,10 @@ class JobCoordinator:
                 effects.append(ReportJob(job.name, "restored"))
                 if self._replicator and not self._is_replicated(job):
                     effects += self._replicator.replicate(job, now, accepted=True)
-                effects += self._settle(job, now)
+                if self._replicator and self._replicator.proposed_end(job.name):
+                    del self.store.running[job.name]  # It stays suspended until that commits.
+                else:
+                    effects += self._settle(job, now)
         return effects
 
     def submit(self, event: JobSubmitted, now: Instant) -> list[Effect]:
@@ -223,7 +231,7 @@ class JobCoordinator:
         The attempt is reported under its own id, as in `submit`. Other jobs are left alone.
         """
         name = attempts.next_attempt_id(view)
-        if name is None or view.row.status not in attempts.RETRYABLE:
+        if name is None or view.row.status not in attempts.RETRYABLE or is_void(view):
             return []
         if code := self._submit_refusal(name):
             return [ReportJob(name, "refused", code=code)]
@@ -249,7 +257,7 @@ class JobCoordinator:
         spec = job.row.spec
         is_strict = strict_ns > 0
         if is_strict:
-            self._strict.add(job.name, now + strict_ns)
+            self._strict.add(job.name, min(now + strict_ns, job.deadline))
             job.claims_until = job.deadline
         job.place_at = now
         costs = self.broker.transfer_costs

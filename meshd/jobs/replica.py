@@ -23,7 +23,7 @@ from protocols.guard import (
     CheckpointAvailable,
     Version,
 )
-from protocols.types import MINUTE, SECOND, Cid, Instant, NodeId
+from protocols.types import MINUTE, SECOND, Cid, Instant, JobId, NodeId
 
 LAPSE_NS = 2 * MINUTE
 """Time after a job's deadline at which it is abandoned if no end has been committed."""
@@ -63,6 +63,11 @@ class ReplicatedJob:
     strangers: tuple[NodeId, ...] = ()
     """The latest nodes that have sent rows of a different job with the same id."""
 
+    home: NodeId | None = None
+    """The node at which the job was submitted, or None if that is unknown."""
+    long_id: JobId | None = None
+    """The id that the user gave if the job's identity shortens it, or None."""
+
     keeps_blobs: bool = False
     """Whether this replica has started to fetch and pin the job's blobs."""
     missing: dict[Cid, None] = field(default_factory=dict)
@@ -97,7 +102,7 @@ class ReplicatedJob:
         raft = self.raft
         state = raft.hard_state
         has_job = raft.has_blobs or raft.is_job_ended
-        absent = {node for node in state.absent or () if node != raft.me or not has_job}
+        absent = {node for node in raft.absent if node != raft.me or not has_job}
         holders = (node for node in state.members if node not in absent)
         return tuple(sorted(holders, key=lambda node: (node != state.voice, node)))
 
@@ -124,7 +129,10 @@ class ReplicatedJob:
         if self.keeps_blobs or not self.has_job:
             return []
         self.keeps_blobs = True
-        spec = job_row_from(self.raft.rows).spec
+        row = job_row_from(self.raft.rows)
+        spec = row.spec
+        self.home = row.home
+        self.long_id = row.long_id
         self.missing = dict.fromkeys(spec.cids)
         self.raft.catch_up_ns = CATCH_UP_NS * max(1, len(spec.shards) // SHARDS_MAX)
         return self.fetch(me)

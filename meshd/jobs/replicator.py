@@ -28,11 +28,12 @@ from meshd.core import (
 from meshd.core.refusals import refusal
 from meshd.core.revision import REVISION
 from meshd.jobs.acceptance import Durability
-from meshd.jobs.identity import WITHDRAWN
+from meshd.jobs.departed import DepartedJobs
 from meshd.jobs.incarnation import GuardianMemory
 from meshd.jobs.job import ActiveJob
 from meshd.jobs.replica import ReplicatedJob
 from meshd.jobs.replicated_rows import (
+    JobEnd,
     RecordCheck,
     founders_of,
     founders_row,
@@ -194,6 +195,7 @@ class JobReplicator:
         self._incarnations: dict[NodeId, Incarnation | None] = {}
         """The incarnation in each follower's latest reply."""
         self._memory = GuardianMemory(0)
+        self.departed = DepartedJobs()
 
     # --- queries --------------------------------------------------------------------------------
 
@@ -219,13 +221,13 @@ class JobReplicator:
         sinks = sinks_of(replica.raft.pending_rows) if replica else ()
         return any(number > len(job.row.sinks) for number in sinks)
 
-    def is_withdrawing(self, job: JobId) -> bool:
-        """Return whether a strict submission has proposed to withdraw a job, with no commit yet."""
-        replica = self.replicas.get(job)
+    def proposed_end(self, job: JobId) -> JobEnd | None:
+        """Return the end of a job that has been proposed and may still be committed, or None."""
+        replica = self.live.get(job)
         if replica is None or replica.raft.is_job_ended:
-            return False
+            return None
         end = replica.raft.pending_rows.get(END_KEY)
-        return end is not None and job_ends.decode(end).code == WITHDRAWN
+        return None if end is None else job_ends.decode(end)
 
     def members_of(self, job: JobId) -> tuple[NodeId, ...]:
         """Return the guardians that hold a job as far as this node knows, leader first."""
@@ -341,6 +343,7 @@ class JobReplicator:
     def restore(self, rows: tuple[tuple[str, bytes], ...], now: Instant) -> list[Effect]:
         """Rebuild the Raft members of all replicated jobs from the stored rows after a restart."""
         self._memory = GuardianMemory(now)
+        self.departed.restore(rows)
         by_job: dict[JobId, dict[str, bytes]] = {}
         for key, value in rows:
             if key.startswith(GUARD_ROW):
@@ -503,6 +506,7 @@ class JobReplicator:
 
     def _add(self, name: JobId) -> ReplicatedJob:
         replica = ReplicatedJob(RaftNode(self._me, name, self._trip_ns, RecordCheck().faults))
+        replica.raft.readmits = lambda leader: not self.runs_earlier_release(leader)
         self.replicas[name] = self.live[name] = replica
         return replica
 
@@ -530,6 +534,8 @@ class JobReplicator:
             effects += replica.keep_blobs(self._me)
         elif not raft.rows:
             effects += replica.release_blobs()
+            if replica.home == self._me and name not in self.departed.jobs:
+                effects += self.departed.add(name, now)
         if not raft.has_blobs and replica.has_all_blobs:
             effects += self._effects(name, raft.on_blobs_ready(), now)
         if replica.leads:

@@ -143,7 +143,7 @@ class Scheduler:
             revision,
             zones,
             placement,
-            self._is_revoked,
+            self._trust.is_revoked,
         )
         supply = supply_of(policy.craft, policy.slots, me, router)
         self.runner = ShardRunner(
@@ -243,7 +243,14 @@ class Scheduler:
 
     def _identities(self, job: JobId) -> list[JobId]:
         """Return an id, and each of its identities of which this node has any record."""
-        return [job, *identities_among(job, (*self.coordinator.names(), *self.replicator.replicas))]
+        names = (*self.coordinator.names(), *self.replicator.replicas)
+        return [job, *identities_among(job, names)]
+
+    def has_departed(self, job: JobId) -> bool:
+        """Return whether a job with this id was submitted here, and has moved to other nodes."""
+        departed = self.replicator.departed.jobs
+        names = (job, *identities_among(job, departed))
+        return any(name in departed and self.find(name) is None for name in names)
 
     def _is_taken(self, job: JobId) -> bool:
         """Return whether a job with this id exists, even if this node has ceased to guard it."""
@@ -251,13 +258,10 @@ class Scheduler:
             view = self.latest_attempt(name)
             if self.replicator.is_replicated(name) if view is None else not is_void(view):
                 return True
-        return False
+        return self.has_departed(job)
 
     def _coordinated(self, job: JobId) -> ActiveJob | None:
         return self.coordinator.store.jobs.get(job)
-
-    def _is_revoked(self, node: NodeId) -> bool:
-        return self._trust.distrust_reason(node) == "certificate-revoked"
 
     def _has_ended(self, job: JobId) -> bool | None:
         """Return whether the latest attempt at a job has ended, or None if the job is unknown."""
@@ -296,7 +300,7 @@ class Scheduler:
                 return self._on_capacity_changed(event, now)
             case StatementAccepted(body=Revocations()):
                 return [
-                    *runner.drop_revoked(self._is_revoked, now),
+                    *runner.drop_revoked(self._trust.is_revoked, now),
                     *coordinator.on_revocation(now),
                 ]
             case StatementAccepted() | RosterLoaded():

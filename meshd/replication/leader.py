@@ -55,6 +55,8 @@ class FollowerProgress:
     """The newest version that the follower knows to be committed."""
     has_blobs: bool = False
     """Whether the follower has reported that it stores all of the job's files."""
+    readmit_at: Version = 0
+    """The version that must commit before a member that has lost its record gets it again, or 0."""
 
 
 @dataclass(slots=True)

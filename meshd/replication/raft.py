@@ -13,6 +13,8 @@ quorum (a majority of the members) has it on disk.
 - Timeouts include the delay that the contact plan predicts, so a planned gap in connectivity does
   not trigger an election.
 - A member needs no rows to vote, but it must know the newest state that it ever acknowledged.
+- A member that has lost its record acknowledges nothing until the others have committed a newer
+  state without it. It may have forgotten a later term, and would revive a deposed leader.
 
 The code is sans-I/O. Methods take the current time and return a `RaftOutput`, whose rows the caller
 must persist before it sends the messages. `reconfiguration` decides which nodes should be members.
@@ -114,6 +116,8 @@ class RaftNode:
         self.rows: dict[str, bytes] = {}
         self.has_blobs = False
         """Whether this node stores all of the job's files. Without them it cannot be elected."""
+        self.readmits: Callable[[NodeId], bool] = lambda leader: True
+        """Returns whether a leader readmits members that lost their record, unlike 0.3.0."""
         self.catch_up_ns = CATCH_UP_NS
         """Time that this node, as the leader, gives a learner to fetch the job's blobs."""
         self._partial = PartialState()
@@ -166,6 +170,12 @@ class RaftNode:
     def do_all_have_blobs(self) -> bool:
         """Whether every follower has reported to this leader that it stores the job's files."""
         return all(progress.has_blobs for progress in self._followers.values())
+
+    @property
+    def absent(self) -> set[NodeId]:
+        """The members that are not known to hold the job, or are known to have lost it."""
+        lost = (node for node, progress in self._followers.items() if progress.readmit_at)
+        return {*(self.hard_state.absent or ()), *lost}
 
     @property
     def others(self) -> tuple[NodeId, ...]:
@@ -384,10 +394,34 @@ class RaftNode:
             self._dismiss(output, self._removed)
             self._removed = ()
             changes = self._pending or self._next_members or self.hard_state.before
-            if END_KEY in self.rows or not changes:
+            if END_KEY in self.rows or not (changes or self._awaits_newer_state()):
                 return
             self._change_members()
             self._write(output, now)
+
+    def _awaits_newer_state(self) -> bool:
+        version = self.hard_state.held.version
+        return any(progress.readmit_at > version for progress in self._followers.values())
+
+    def _track_holder(self, source: NodeId, reply: AppendReply) -> None:
+        """Note whether a follower holds the job, has yet to receive it, or has lost it."""
+        state = self.hard_state
+        progress = self._followers[source]
+        if reply.held_version:
+            progress.readmit_at = 0
+            if reply.whole or END_KEY in self.rows:
+                self.hard_state = state.with_absent(source, False)
+        elif source in state.members and source not in (state.absent or ()):
+            progress.readmit_at = progress.readmit_at or state.held.version + 1
+
+    def _readmit(self, now: Instant) -> None:
+        """List as absent the members without a record that a commit has proved safe to refill."""
+        for node, progress in self._followers.items():
+            is_safe = progress.readmit_at <= self.hard_state.settled or self.is_job_ended
+            if progress.readmit_at and is_safe:
+                progress.readmit_at = 0
+                progress.next_send_at = now
+                self.hard_state = self.hard_state.with_absent(node, True)
 
     def _change_members(self) -> None:
         """Take the next step of joint consensus: first old and new members, then only the new.
@@ -456,13 +490,15 @@ class RaftNode:
         if self._leader is None or source not in self._leader.followers:
             return
         self._leader.on_reply(source, reply, self.hard_state, now)
-        if not reply.held_version or reply.whole or END_KEY in self.rows:
-            self.hard_state = self.hard_state.with_absent(source, not reply.held_version)
+        self._track_holder(source, reply)
         if self._commit():
             if END_KEY in self.rows:
                 self._persist(output)
                 self._leader.send_soon(now)
             self._advance(output, now)
+        elif self._followers[source].readmit_at:
+            self._advance(output, now)
+        self._readmit(now)
         self._send_due(output, now)
 
     def _dismiss(self, output: RaftOutput, nodes: tuple[NodeId, ...]) -> None:
@@ -487,9 +523,18 @@ class RaftNode:
             self._persist(output)
         self._candidacy = None
         self._election_at = now + self._election_timeout_ns(now)
+        if self._has_lost_record(source, append):
+            self.hard_state = replace(self.hard_state, ends_at=append.ends_at)
+            output.messages.append((source, self._append_reply()))
+            return
         lacks_base = self._store(append, output)
         if not output.refused:  # Stay silent about invalid rows, so the leader replaces this node.
             output.messages.append((source, self._append_reply(lacks_base)))
+
+    def _has_lost_record(self, leader: NodeId, append: AppendRows) -> bool:
+        """Return whether the leader counts on a copy of the job of which this node has no trace."""
+        is_counted = self.me in append.members and self.me not in (append.absent or ())
+        return is_counted and self.hard_state.acknowledged is None and self.readmits(leader)
 
     def _store(self, append: AppendRows, output: RaftOutput) -> bool:
         """Store the state in an append once all of its parts have arrived and passed validation.

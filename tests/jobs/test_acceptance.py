@@ -5,10 +5,11 @@ from __future__ import annotations
 import pytest
 from msgspec.structs import replace
 
-from meshd.core import JobCancelled
-from meshd.jobs import incarnation
+from meshd.core import JobCancelled, JobRetried, Persist
+from meshd.jobs import departed, incarnation
 from meshd.jobs.acceptance import Durability
 from meshd.jobs.incarnation import GuardianMemory
+from meshd.jobs.replica import LAPSE_NS
 from meshd.jobs.replicator import MESSAGE_LIFETIME_NS
 from meshd.jobs.states import JobStatus
 from meshd.replication.raft import ELECTION_TIMEOUT_NS, LEARNER_NS
@@ -53,11 +54,11 @@ def test_a_job_is_durable_with_a_majority_of_the_guardians_that_it_should_have(
     assert durability(world, job).is_safe == is_safe
 
 
-def job_that_c_has_missed(world):
+def job_that_c_has_missed(world, strict_s=0):
     """Let a and b commit a job of which c is a member, although c is cut off."""
     seed_guardians(world)
     world.partition(["c"])
-    job = submit(world, "a", "x", spec_of(world, "b"))
+    job = submit(world, "a", "x", spec_of(world, "b"), strict_s)
     world.run_for(8 * SECOND)
     assert len(world.node("b").scheduler.replicator.replicas[job].raft.hard_state.members) == 3
     return job
@@ -199,7 +200,7 @@ def test_a_withdrawal_without_a_quorum_is_not_reported_until_it_commits():
     world.partition(["a"])
     job = submit(world, "a", "x", spec_of(world, "a"), strict_s=2)
     world.run_for(10 * SECOND)
-    assert not told and world.node("a").scheduler.replicator.is_withdrawing(job)
+    assert not told and world.node("a").scheduler.coordinator.is_undecided(job)
     world.heal()
     world.run_for(20 * SECOND)
     assert told == [("a", "refused", "withdrawn")]
@@ -221,3 +222,109 @@ def test_a_sink_that_returns_with_an_empty_disk_gets_all_results_again(sink):
     assert status_at(world, "b", job) is JobStatus.COMPLETED
     stored = [world.node(sink).scheduler.sink.result(job, shard) for shard in range(9)]
     assert stored == expected_outputs(spec)
+
+
+def test_a_wiped_guardian_does_not_help_a_deposed_leader_to_commit():
+    world = full_mesh()
+    job = submit(world, "a", "x", spec_of(world, "a", estimate_s=15.0))
+    world.run_for(SECOND)
+    world.partition(["a"])
+    world.run_for(12 * SECOND)
+    for name in "bc":
+        world.inject(world.host(name), JobCancelled(job))
+    world.run_for(SECOND)
+    assert status_at(world, "c", job) is JobStatus.CANCELLED
+    world.kill("c")
+    world.wipe("b")
+    world.restart("b")
+    world.heal()
+    world.connect("b", "a")
+    world.run_for(20 * SECOND)
+    assert status_at(world, "a", job) is JobStatus.RUNNING
+    assert guardians_at(world, "a", job) == ["a", "c"]
+    world.restart("c")
+    world.run_for(40 * SECOND)
+    assert [status_at(world, name, job) for name in "ac"] == [JobStatus.CANCELLED] * 2
+
+
+def test_a_wiped_guardian_gets_the_job_again_and_outlives_the_leader():
+    world = full_mesh()
+    job = submit(world, "a", "x", spec_of(world, "c", estimate_s=30.0))
+    world.run_for(SECOND)
+    world.wipe("b")
+    world.restart("b")
+    world.connect("b", "c")
+    world.run_for(15 * SECOND)
+    assert guardians_at(world, "b", job) == ["a", "b", "c"]
+    world.destroy("a")
+    world.run_for(MINUTE)
+    assert status_at(world, "b", job) is JobStatus.COMPLETED
+
+
+def undecided_job(world, **changes):
+    """Submit a strict job that a can neither replicate nor withdraw."""
+    seed_guardians(world)
+    world.partition(["a"])
+    job = submit(world, "a", "x", spec_of(world, "a", **changes), strict_s=2)
+    world.run_for(3 * SECOND)
+    return job
+
+
+def test_a_restart_does_not_start_a_job_that_is_being_withdrawn():
+    world = full_mesh()
+    job = job_that_c_has_missed(world, strict_s=10)
+    world.kill("b")
+    world.run_for(3 * SECOND)
+    world.kill("a")
+    world.restart("a")
+    world.run_for(10 * SECOND)
+    world.restart("b")
+    world.run_for(20 * SECOND)
+    assert world.node("a").scheduler.find(job).row.code == "withdrawn"
+    assert not world.recorder.jobs[job].reports["offered"]
+
+
+def test_a_withdrawal_that_has_lapsed_is_no_longer_awaited():
+    world = full_mesh()
+    job = undecided_job(world, deadline_s=10.0)
+    world.run_for(10 * SECOND + LAPSE_NS)
+    assert status_at(world, "a", job) is JobStatus.UNKNOWN
+    assert not world.node("a").scheduler.coordinator.is_undecided(job)
+
+
+def test_a_strict_job_is_withdrawn_at_its_deadline_and_cannot_be_retried():
+    world = full_mesh("a")
+    told = answers(world)
+    job = submit(world, "a", "x", spec_of(world, "a", guardians=3, deadline_s=2.0), strict_s=30)
+    world.run_for(3 * SECOND)
+    world.inject(world.host("a"), JobRetried(job))
+    world.run_for(SECOND)
+    assert told == [("a", "refused", "withdrawn")]
+
+
+@pytest.mark.long
+def test_an_origin_that_was_replaced_as_a_guardian_does_not_start_its_job_again():
+    world = full_mesh("abcd")
+    told = answers(world)
+    spec = spec_of(world, "b", estimate_s=100.0, deadline_s=150.0)
+    job = submit(world, "a", "x", spec)
+    world.run_for(SECOND)
+    world.partition(["a"])
+    world.run_for(MINUTE)
+    world.heal()
+    world.run_for(100 * SECOND + LAPSE_NS)
+    world.kill("a")
+    world.restart("a")
+    world.run_for(SECOND)
+    assert not world.node("a").scheduler.replicator.is_replicated(job)
+    submit(world, "a", "x", spec)
+    world.run_for(SECOND)
+    assert told == [("a", "accepted", ""), ("a", "refused", "job-exists")]
+
+
+def test_a_node_forgets_the_oldest_of_too_many_departed_jobs(monkeypatch):
+    monkeypatch.setattr(departed, "DEPARTED_MAX", 1)
+    jobs = departed.DepartedJobs()
+    jobs.add(JobId("old"), 1)
+    assert jobs.add(JobId("new"), 2)[-1] == Persist("departed/old", None)
+    assert list(jobs.jobs) == ["new"]

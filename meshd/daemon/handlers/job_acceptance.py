@@ -58,6 +58,11 @@ async def accept(
 
 def _refusal(context: DaemonContext, job: JobId, shown: str, code: str) -> str:
     """Explain why the node has refused a job."""
+    if code == JOB_EXISTS and context.node.scheduler.has_departed(JobId(shown)):
+        moved = f"{shown} was submitted here before, and other nodes have taken it over"
+        return (
+            f"{moved}; ask them with `meshd job show {shown}`, or choose another id to run it anew"
+        )
     if code == JOB_EXISTS:
         return f"another job has the id {shown}; choose another id"
     durability = context.node.scheduler.durability(job)
@@ -72,24 +77,26 @@ def _refusal(context: DaemonContext, job: JobId, shown: str, code: str) -> str:
 def _outcome_unknown(shown: str) -> MeshError:
     return MeshError(
         "outcome-unknown",
-        f"{shown} did not reach its guardians in time, and its withdrawal could not be confirmed, "
+        f"{shown} has not reached its guardians, but no withdrawal is confirmed either, "
         f"so it may still run; submitting the same job here again with the id {shown} is safe",
     )
 
 
-async def earlier_submission(context: DaemonContext, job: JobId, spec: JobSpec) -> JobView | None:
+async def earlier_submission(
+    context: DaemonContext, job: JobId, spec: JobSpec, strict_s: float | None
+) -> JobView | None:
     """Return the job that a submission repeats, or None if its id is free.
 
     Raises:
         MeshError: "job-exists" if a different job has the id, or "outcome-unknown" if an earlier
-            submission is still being withdrawn.
+            strict submission is still undecided after the timeout.
     """
     scheduler = context.node.scheduler
 
     def is_decided() -> bool:
-        return not any(scheduler.replicator.is_withdrawing(v.job) for v in scheduler.named(job))
+        return not any(scheduler.coordinator.is_undecided(v.job) for v in scheduler.named(job))
 
-    if not await context.driver.wait_until(is_decided, ANSWER_S):
+    if not await context.driver.wait_until(is_decided, ANSWER_S + (strict_s or 0)):
         raise _outcome_unknown(job)
     known = [view for view in scheduler.named(job) if not is_void(view)]
     for view in known:
@@ -106,7 +113,7 @@ async def await_durable(context: DaemonContext, view: JobView, within_s: float) 
 
     Raises:
         MeshError: "not-durable" after `within_s`. The job is not withdrawn, because its first
-            submitter may rely on it.
+            submitter may rely on it. The code is "withdrawn" if that submitter withdraws it.
     """
     scheduler = context.node.scheduler
 
@@ -120,6 +127,8 @@ async def await_durable(context: DaemonContext, view: JobView, within_s: float) 
     if not await context.driver.wait_until(is_over, within_s):
         message = f"{given_id(view)} was submitted before and keeps running, but too few guardians"
         raise MeshError("not-durable", f"{message} hold it; see `meshd nodes`")
+    if (ended := scheduler.find(view.job)) and is_void(ended):
+        raise MeshError(WITHDRAWN, _refusal(context, view.job, given_id(view), WITHDRAWN))
 
 
 def durability_warnings(view: JobView, durability: Durability) -> list[str]:

@@ -51,10 +51,11 @@ def find_results(context: DaemonContext, name: str) -> tuple[JobId, JobView | No
 
 def visible_id(context: DaemonContext, job: str) -> str:
     """Return the id that users see for an identity. It keeps the number of an attempt."""
-    known = context.node.scheduler.coordinator.store.jobs.get(JobId(job))
-    if known is None or known.row.long_id is None:
-        return untagged(job)
-    return known.row.long_id + "".join(job.partition("~")[1:])
+    scheduler = context.node.scheduler
+    led = scheduler.coordinator.store.jobs.get(JobId(job))
+    replica = scheduler.replicator.replicas.get(JobId(job))
+    long_id = led.row.long_id if led else replica and replica.long_id
+    return long_id + "".join(job.partition("~")[1:]) if long_id else untagged(job)
 
 
 def _all_origins(context: DaemonContext, job: JobId) -> dict[JobId, NodeId]:

@@ -150,7 +150,9 @@ class JobsApi:
         spec = admit(self._context, request.spec)
         if len(request.input_names) not in (0, len(spec.shards)):
             raise InputError("bad-job", "input_names must have one name for each shard, or none")
-        known = request.id and await earlier_submission(self._context, JobId(request.id), spec)
+        known = request.id and await earlier_submission(
+            self._context, JobId(request.id), spec, request.strict_s
+        )
         if known:
             if request.strict_s is not None:
                 await await_durable(self._context, known, request.strict_s)
@@ -206,6 +208,8 @@ class JobsApi:
         if view.row.status not in RETRYABLE:
             message = f"{name} is {view.row.status}; only a failed or cancelled job can be retried"
             raise MeshError("not-retryable", message)
+        if is_void(view):
+            raise MeshError("not-retryable", f"{name} was never accepted; submit it again")
         if attempt is None:
             raise MeshError("not-retryable", f"{name} has had {ATTEMPTS_MAX} attempts; submit anew")
         home = view.row.home or self._context.me

@@ -1,0 +1,43 @@
+"""The jobs that were submitted at this node, but that only other guardians hold any more.
+
+An origin that is cut off for long is replaced as a guardian, and deletes its copy of the job. It
+still keeps the job's id, so that submitting the job again cannot start it a second time.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+from meshd.core import Effect, Persist
+from protocols.types import Instant, JobId
+
+DEPARTED_ROW = "departed/"
+"""Prefix of the storage key of the time at which a job left its origin. Its identity follows."""
+
+DEPARTED_MAX = 1_024
+"""Maximum number of departed jobs that a node remembers. The oldest is forgotten first."""
+
+
+class DepartedJobs:
+    """The identities of this node's jobs of which it has been dismissed as a guardian."""
+
+    def __init__(self) -> None:
+        self.jobs: dict[JobId, Instant] = {}
+        """The time at which each job departed."""
+
+    def restore(self, rows: tuple[tuple[str, bytes], ...]) -> None:
+        self.jobs = {
+            JobId(key.removeprefix(DEPARTED_ROW)): msgspec.json.decode(value, type=Instant)
+            for key, value in rows
+            if key.startswith(DEPARTED_ROW)
+        }
+
+    def add(self, job: JobId, now: Instant) -> list[Effect]:
+        """Remember a job, and return the effects that persist the change."""
+        self.jobs[job] = now
+        effects: list[Effect] = [Persist(DEPARTED_ROW + job, msgspec.json.encode(now))]
+        if len(self.jobs) > DEPARTED_MAX:
+            oldest = min(self.jobs, key=lambda name: (self.jobs[name], name))
+            del self.jobs[oldest]
+            effects.append(Persist(DEPARTED_ROW + oldest, None))
+        return effects
