@@ -29,6 +29,7 @@ from sim.scenario.actions import (
     Kill,
     Outage,
     Pause,
+    Post,
     Retry,
     Revoke,
     Start,
@@ -79,11 +80,12 @@ class LastingFaults:
         """Decide for each dimension whether the seed has it, and generate those that it has."""
         dimensions: dict[str, tuple[float, Callable[[Random], None]]] = {
             "absent guardian": (0.10, self._absent_guardian),
+            "blank guardian": (0.04, self._blank_guardian),
             "lone submission": (0.08, self._lone_submission),
             "changed input": (0.08, self._changed_input),
             "colliding ids": (0.10, self._colliding_ids),
             "lost sink": (0.05, self._lost_sink),
-            "backlog": (0.08, self._backlog),
+            "backlog": (0.06, self._backlog),
             "late backlog": (0.15, self._late_backlog),
             "split job": (0.20, self._split_job),
             "permanent loss": (0.12, self._permanent_loss),
@@ -109,13 +111,23 @@ class LastingFaults:
             self._destroy(name, self._time_s(rng))
 
     def _lost_disk(self, rng: Random) -> None:
+        """Wipe one or two disks. Each node posts to one stream of letters before and after."""
         for _ in range(rng.choice((1, 1, 2))):
-            self._wipe(rng, rng.choice(self._scope.names), self._time_s(rng))
+            name, other = rng.sample(self._scope.names, 2)
+            at_s = self._time_s(rng)
+            self._wipe(rng, name, at_s)
+            letter = Post(source=name, destination=other, stream="kept")
+            times_s = (at_s - 4, at_s - 3, min(at_s + 11, self._scope.finish_s))
+            self.timeline += [replace(letter, at=format_seconds(each)) for each in times_s]
 
     def _revocation(self, rng: Random) -> None:
+        """Revoke a node, usually while a job that it has submitted is running."""
         for name in self._expendable(rng)[:1] if self._has_operators else ():
+            at_s = self._time_s(rng)
+            if rng.random() < 0.7:
+                self._submit(rng, "doomed", at_s - 3, source=name, estimate_s=20.0)
             self.gone.add(name)
-            self._add("revocation", Revoke(nodes=(name,)), self._time_s(rng))
+            self._add("revocation", Revoke(nodes=(name,)), at_s)
 
     def _late_joiner(self, rng: Random) -> None:
         name = rng.choice(self._scope.names)
@@ -154,8 +166,9 @@ class LastingFaults:
     def _backlog(self, rng: Random) -> None:
         """Give every node a minute of work, while one node joins, is drained or restarts."""
         shards = 7 * len(self._scope.names)
-        self._submit(rng, "backlog", rng.uniform(8, 11), shards=shards, estimate_s=8.0)
-        name = rng.choice(self._scope.names)
+        source, name = rng.sample(self._scope.names, 2)
+        at_s = rng.uniform(8, 11)
+        self._submit(rng, "backlog", at_s, source=source, shards=shards, estimate_s=8.0)
         back_s = rng.uniform(14, 25)
         match rng.choice(("late joiner", "drain", "crash")):
             case "late joiner":
@@ -191,18 +204,30 @@ class LastingFaults:
     def _absent_guardian(self, rng: Random) -> None:
         """Cut a guardian off while the other two commit a job, then lose the leader for good.
 
-        A first job makes the leader rely on the guardians that have just answered for it.
+        A first job makes the leader rely on the guardians that have just answered for it. The
+        outage outlasts the 30 s for which relays hold the leader's last messages.
         """
         for origin in self._expendable(rng)[:1]:
-            hops = nx.shortest_path_length(nx.Graph(self._scope.edges), origin)
-            nearest = sorted(hops, key=lambda name: (hops[name], rng.random()))[1:3]
+            nearest = self._likely_guardians(rng, origin)
             apart = [name for name in nearest if self._mesh.is_connected_without({name})]
-            at_s = self._time_s(rng, before_s=25)
+            at_s = self._time_s(rng, before_s=45)
             self._submit(rng, "first", at_s - 1.5, source=origin, estimate_s=6.0)
-            outage = Outage(nodes=(rng.choice(apart or nearest),), lasting=_seconds(rng, 8, 20))
+            outage = Outage(nodes=(rng.choice(apart or nearest),), lasting="42s")
             self._add("isolate one", outage, at_s + 3)
             self._submit(rng, "second", at_s + 3.05, source=origin, estimate_s=15.0)
-            self._destroy(origin, at_s + 3 + rng.uniform(7.5, 12))
+            self._destroy(origin, at_s + 3 + rng.uniform(7.5, 10))
+
+    def _blank_guardian(self, rng: Random) -> None:
+        """Let one guardian miss a job's end, and meet only a wiped one when it returns."""
+        origin = rng.choice(self._scope.names)
+        at_s = self._scope.begin_s
+        self._submit(rng, "ended", at_s - 2, source=origin, estimate_s=30.0)
+        behind, *others = self._likely_guardians(rng, origin)[::-1]
+        self._add("isolate one", Outage(nodes=(behind,), lasting="37s"), at_s)
+        self.timeline.append(Cancel(job="ended", at=format_seconds(at_s + 1)))
+        self._add("crash", Kill(nodes=(origin,)), at_s + 2)
+        for name in others:
+            self._add("lost disk", Wipe(nodes=(name,)), at_s + 35)
 
     def _lone_submission(self, rng: Random) -> None:
         """Submit a job at a node that is cut off, and lose that node's disk before it returns."""
@@ -249,10 +274,19 @@ class LastingFaults:
         return rng.uniform(self._scope.begin_s, self._scope.finish_s - before_s)
 
     def _expendable(self, rng: Random) -> list[str]:
-        """Return, in random order, the nodes without which the others stay connected."""
+        """Return the nodes without which the others stay connected, in random order.
+
+        Sinks come last, because a run that loses one takes two minutes longer.
+        """
         names = [name for name in self._scope.names if name not in self.gone]
         rng.shuffle(names)
+        names.sort(key=lambda name: any(job.sink == name for job in self.jobs))
         return [name for name in names if self._mesh.is_connected_without({*self.gone, name})]
+
+    def _likely_guardians(self, rng: Random, origin: str) -> list[str]:
+        """Return the two nodes that are the fewest hops from a job's origin, nearest first."""
+        hops = nx.shortest_path_length(nx.Graph(self._scope.edges), origin)
+        return sorted(sorted(hops), key=lambda name: (hops[name], rng.random()))[1:3]
 
     def _add(self, fault: str, action: Action, at_s: float) -> None:
         self._faults[fault] += 1
