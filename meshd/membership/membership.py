@@ -182,7 +182,8 @@ class Membership:
                 self._on_link_lost(event, now)
                 return self._publish_suspicions(now)
             case TrustRevoked(node=node) | NodeForgotten(node=node):
-                return self._forget(node)
+                is_revoked = isinstance(event, TrustRevoked)
+                return self._forget(node) + (self._dismiss_report(node, now) if is_revoked else [])
             case Leaving():
                 self._leaving = True
                 return self._publish_suspicions(now)
@@ -227,6 +228,12 @@ class Membership:
         self._epochs.pop(node, None)
         self._accusers.pop(node, None)
         return [VerdictChanged(node, "alive")] if self._verdicts.pop(node, None) else []
+
+    def _dismiss_report(self, author: NodeId, now: Instant) -> list[Effect]:
+        """Discard the report of a node that is not trusted, since its suspects cannot refute it."""
+        suspects = self._router.tagged(self._suspicions.update(author, SuspicionReport(()), now))
+        others = (node for node in suspects if node not in (self._me, author))
+        return [effect for node in others for effect in self._review(node, now)]
 
     # --- suspicions of this node ------------------------------------------------------------------
 
