@@ -248,7 +248,7 @@ def _jobs(rng: Random, mesh: RandomTopology) -> tuple[Submit, ...]:
 
 
 def _tiny_jobs(rng: Random, mesh: RandomTopology, faults: list[Action]) -> tuple[Submit, ...]:
-    """Generate, for one seed in eight, a job of 300 tiny shards just before a fault begins.
+    """Generate, for one seed in eight, a job of 120 tiny shards just before a fault begins.
 
     The job's batches of shards are then in flight when the fault strikes.
     """
@@ -256,7 +256,7 @@ def _tiny_jobs(rng: Random, mesh: RandomTopology, faults: list[Action]) -> tuple
         return ()
     at_s = parse_duration(rng.choice(faults).at) / SECOND - rng.uniform(0.1, 0.6)
     source, sink = rng.choices(mesh.members, k=2)
-    job = Submit(source=source, sink=sink, name="tiny", shards=300, at=format_seconds(at_s))
+    job = Submit(source=source, sink=sink, name="tiny", shards=120, at=format_seconds(at_s))
     return (replace(job, estimate_s=0.005, deadline_s=3_600.0, model_bytes=1_000, input_bytes=100),)
 
 
