@@ -25,7 +25,7 @@ from sim.faults.registry import (
     format_seconds,
 )
 from sim.fuzz.applications import application_actions
-from sim.fuzz.lasting import LATE_BACKLOG, LastingFaults
+from sim.fuzz.lasting import BUSY_MEMBERS_MAX, LATE_BACKLOG, LastingFaults
 from sim.fuzz.topologies import (
     RandomTopology,
     generate_lattice_topology,
@@ -78,7 +78,8 @@ def generate_scenario(seed: int) -> GeneratedScenario:
     lasting.draw(seed)
     timeline += lasting.timeline
     recovery_s = _recovery_s(mesh, timeline, lasting)
-    applications = [] if mesh.shape == "lattice" else application_actions(seed, scope, timeline)
+    has_applications = mesh.shape != "lattice" and len(mesh.members) <= BUSY_MEMBERS_MAX
+    applications = application_actions(seed, scope, timeline) if has_applications else []
     scenario = Scenario(
         name=f"swarm-{seed}",
         question="Does every invariant hold, whatever fails?",

@@ -40,6 +40,11 @@ from sim.scenario.actions import (
 LASTING_FAULTS = ("permanent loss", "lost disk", "revocation", "late joiner", "drain")
 """The names under which the faults of this module are counted, besides those of the registry."""
 
+BUSY_MEMBERS_MAX = 7
+"""Largest mesh that gets a backlog, streams or served models. In one of 12 they take ten times as
+long as a typical seed.
+"""
+
 DEADLINE_S = 3_600.0
 """Deadline of every generated job, which no run reaches."""
 
@@ -165,6 +170,8 @@ class LastingFaults:
 
     def _backlog(self, rng: Random) -> None:
         """Give every node a minute of work, while one node joins, is drained or restarts."""
+        if len(self._scope.names) > BUSY_MEMBERS_MAX:
+            return
         shards = 7 * len(self._scope.names)
         source, name = rng.sample(self._scope.names, 2)
         at_s = rng.uniform(8, 11)

@@ -127,6 +127,7 @@ def test_only_the_ends_of_a_line_can_be_lost() -> None:
     assert expendable == [line.members[0], line.members[-1]]
 
 
+@pytest.mark.extended
 @pytest.mark.long
 def test_lasting_faults_occur_in_every_kind_of_mesh_and_never_cut_it_apart() -> None:
     kinds: dict[str, Counter[str]] = {"lattice": Counter(), "sky": Counter(), "graph": Counter()}
