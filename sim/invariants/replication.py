@@ -8,6 +8,7 @@ from typing import TypeAlias
 
 from meshd.core import Effect, Event
 from meshd.jobs.replicated_rows import JOB_KEY
+from meshd.jobs.replicator import GUARD_ROW
 from meshd.replication.raft import RaftNode
 from meshd.replication.state import StateVersion
 from protocols import LinkMessage
@@ -71,4 +72,6 @@ class ReplicationSafety(Invariant):
             kept = since > held or register.rows.get(key) == value or self._amnesia.excuses(name)
             require(kept, "a committed row never changes", host.name, name, key, held)
         for key, value in register.rows.items():
-            known.setdefault(key, (held, value))
+            # A sole member commits in memory, and acts on that only once the row is on its disk.
+            if key not in known and host.rows.get(f"{GUARD_ROW}{name}/{key}") == value:
+                known[key] = (held, value)
