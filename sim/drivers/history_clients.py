@@ -16,7 +16,6 @@ from msgspec.structs import replace
 from meshd.core import (
     Event,
     JobCancelled,
-    JobForgotten,
     JobRetried,
     JobSubmitted,
     LetterArrived,
@@ -42,7 +41,6 @@ from sim.history.entries import (
     ConfirmLetter,
     Entry,
     EntryType,
-    ForgetJob,
     InjectFault,
     PostLetter,
     ReadGuardians,
@@ -123,7 +121,7 @@ class HistoryClients:
         match event:
             case LetterPosted():
                 self._letters.on_request(host, event)
-            case JobSubmitted() | JobRetried() | JobCancelled() | JobForgotten():
+            case JobSubmitted() | JobRetried() | JobCancelled():
                 self._jobs.on_request(host, event)
 
 
@@ -164,9 +162,7 @@ class _JobClients:
         self._first_ids: dict[JobId, JobId] = {}
         """The id of the first attempt at each job that a client has submitted, by attempt."""
 
-    def on_request(
-        self, host: Host, event: JobSubmitted | JobRetried | JobCancelled | JobForgotten
-    ) -> None:
+    def on_request(self, host: Host, event: JobSubmitted | JobRetried | JobCancelled) -> None:
         if isinstance(event, JobSubmitted):
             self._first_ids[event.job] = event.job
             spec = msgspec.msgpack.decode(event.spec, type=JobSpec)
@@ -177,8 +173,6 @@ class _JobClients:
         job = first_id(view)
         if isinstance(event, JobCancelled):
             self._requests.invoke(host, event.job, CancelJob(job, attempt_number(view)))
-        elif isinstance(event, JobForgotten):
-            self._log.instant(host.name, ForgetJob(job))
         elif attempt := next_attempt_id(view):
             self._first_ids[attempt] = job
             retry = _submission(job, view.row.spec, attempt_number(view) + 1)

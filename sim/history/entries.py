@@ -50,12 +50,6 @@ class CancelJob(_Value, frozen=True, tag="cancel"):
     attempt: int = 1
 
 
-class ForgetJob(_Value, frozen=True, tag="forget"):
-    """A request to delete a job that has ended, with its results."""
-
-    job: str
-
-
 class ReadGuardians(_Value, frozen=True, tag="read-guardians"):
     """A request for a job's guardians. Make it before a disk is lost, because they change."""
 
@@ -164,7 +158,6 @@ class InjectFault(_Value, frozen=True, tag="fault"):
 Value: TypeAlias = (
     StartJob
     | CancelJob
-    | ForgetJob
     | ReadGuardians
     | ReadJob
     | ReadResults

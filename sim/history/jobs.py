@@ -8,7 +8,6 @@ from dataclasses import dataclass
 from protocols.types import SECOND
 from sim.history.entries import (
     CancelJob,
-    ForgetJob,
     InjectFault,
     ReadGuardians,
     ReadJob,
@@ -39,17 +38,9 @@ def check_jobs(operations: Operations) -> Iterator[Anomaly]:
     results = grouped(operations.ok(ReadResults), lambda value: value.job)
     guardians = grouped(operations.ok(ReadGuardians), lambda value: value.job)
     cancels = grouped(operations.all(CancelJob), lambda value: value.job)
-    forgets = grouped(operations.all(ForgetJob), lambda value: value.job)
     for name, submits in grouped(operations.all(StartJob), lambda value: value.job).items():
-        if not forgets[name]:
-            job = _Job(
-                operations, submits, reads[name], results[name], guardians[name], cancels[name]
-            )
-            yield from job.anomalies()
-        else:
-            until = forgets[name][0].begin
-            earlier = [read for read in results[name] if read.end < until]
-            yield from _Job(operations, submits, [], earlier, [], []).anomalies()
+        job = _Job(operations, submits, reads[name], results[name], guardians[name], cancels[name])
+        yield from job.anomalies()
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,7 +13,6 @@ from sim.history.entries import (
     CancelJob,
     ConfirmLetter,
     EndModel,
-    ForgetJob,
     InjectFault,
     PostLetter,
     ReadGuardians,
@@ -152,10 +151,6 @@ def test_a_job_may_be_cancelled_on_request_or_with_its_origin():
     ended = ("b", CANCELLED, "final")
     assert broken(SUBMIT, ("a", CancelJob("j"), "unknown"), ended) == []
     assert broken(SUBMIT, fault("revoke", "a"), ended) == []
-
-
-def test_a_forgotten_job_is_gone():
-    assert broken(SUBMIT, ("a", COMPLETED), ("a", ForgetJob("j")), NOWHERE) == []
 
 
 def test_a_retry_is_kept_like_a_submission():
