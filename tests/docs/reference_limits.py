@@ -112,6 +112,8 @@ LIMITS: dict[str, tuple[Limit, ...]] = {
             "",
             "bad-job",
         ),
+        Limit("seconds for which a strict submission waits", "meshd.api:STRICT_S_MAX"),
+        Limit("ids that a node keeps of jobs that have left it", "meshd.jobs:DEPARTED_MAX"),
         Limit("attempts at one job", "meshd.jobs:ATTEMPTS_MAX", "", "not-retryable"),
         Limit(
             "shards that are gang-scheduled as pipelines (larger jobs run stage by stage)",
