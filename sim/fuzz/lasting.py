@@ -84,7 +84,7 @@ class LastingFaults:
     def draw(self, seed: int) -> None:
         """Decide for each dimension whether the seed has it, and generate those that it has."""
         dimensions: dict[str, tuple[float, Callable[[Random], None]]] = {
-            "absent guardian": (0.10, self._absent_guardian),
+            "absent guardian": (0.15, self._absent_guardian),
             "blank guardian": (0.04, self._blank_guardian),
             "lone submission": (0.08, self._lone_submission),
             "changed input": (0.08, self._changed_input),
@@ -214,15 +214,26 @@ class LastingFaults:
         A first job makes the leader rely on the guardians that have just answered for it. The
         outage outlasts the 30 s for which relays hold the leader's last messages.
         """
-        for origin in self._expendable(rng)[:1]:
-            nearest = self._likely_guardians(rng, origin)
-            apart = [name for name in nearest if self._mesh.is_connected_without({name})]
+        for origin, near, far in self._cabled_trios(rng)[:1]:
             at_s = self._time_s(rng, before_s=45)
-            self._submit(rng, "first", at_s - 1.5, source=origin, estimate_s=6.0)
-            outage = Outage(nodes=(rng.choice(apart or nearest),), lasting="42s")
-            self._add("isolate one", outage, at_s + 3)
+            # Only nodes that accept work become guardians.
+            if others := tuple(n for n in self._scope.names if n not in (origin, near, far)):
+                self._add("drain", Drain(nodes=others, lasting="16s"), at_s - 6)
+            self._submit(rng, "first", at_s - 1.5, source=origin, estimate_s=8.0)
+            self._add("isolate one", Outage(nodes=(far,), lasting="42s"), at_s + 3)
             self._submit(rng, "second", at_s + 3.05, source=origin, estimate_s=15.0)
             self._destroy(origin, at_s + 3 + rng.uniform(7.5, 10))
+
+    def _cabled_trios(self, rng: Random) -> list[tuple[str, str, str]]:
+        """Return the paths of two cables that begin at a node which the mesh can do without."""
+        cables = nx.Graph(cable.between for cable in self._mesh.fields.get("cables", ()))
+        return [
+            (origin, near, far)
+            for origin in (self._expendable(rng) if cables else ())
+            for near in sorted(cables.adj.get(origin, ()))
+            for far in sorted(cables[near])
+            if far != origin
+        ]
 
     def _blank_guardian(self, rng: Random) -> None:
         """Let one guardian miss a job's end, and meet only a wiped one when it returns."""
