@@ -137,7 +137,7 @@ class Sink:
     def _count_results(self, job: JobId) -> int:
         """Return the number of stored results of an attempt at a job, and of the other attempts."""
         first, is_retry, _ = job.partition("~")
-        names = attempt_ids(JobId(first)) if is_retry else (job,)
+        names = attempt_ids(JobId(first)) if is_retry and CHILD_MARK not in job else (job,)
         return sum(len(self.by_job.get(name, ())) for name in names)
 
     def forget(self, job: JobId) -> list[Effect]:
