@@ -147,6 +147,8 @@ class Neighbours:
         """
         self._links: dict[LinkId, Neighbour] = {}
         self._ready: dict[NodeId, LinkId] = {}
+        self._seed_dials: set[NodeId] = set()
+        """The nodes that were last dialled only as seeds. They are not missed if that fails."""
         self._opening: dict[NodeId, Instant] = {}
         self._backoff = DialBackoff(router.pace)
         self.refusals = LinkRefusals()
@@ -528,7 +530,7 @@ class Neighbours:
         note = Note("link-failed", {"node": node, "code": code, "message": message})
         if node in self._ready:
             return [note]  # the peer's own dial has succeeded in the meantime
-        return [note, LinkLost(None, node, False, code)]
+        return [note, LinkLost(None, node, node in self._seed_dials, code)]
 
     def _on_request(self, event: StandingLinkRequested, now: Instant) -> list[Effect]:
         node = event.node
@@ -565,6 +567,13 @@ class Neighbours:
 
     # --- the plan ---------------------------------------------------------------------------------
 
+    def _note_purpose(self, node: NodeId, now: Instant) -> None:
+        """Record whether a dial that begins now only serves to join the mesh."""
+        self._seed_dials.intersection_update(self._opening.keys() - {node})
+        is_temporary = node in self._wanted and not self._wanted.is_persistent(node)
+        if is_temporary and self._router.contact_end(node, now) is None:
+            self._seed_dials.add(node)
+
     def _review(self, now: Instant) -> list[Effect]:
         """Close links that have timed out or are no longer required, and dial those that are
         missing.
@@ -585,6 +594,7 @@ class Neighbours:
                 effects.append(LinkLost(None, node, False, "not-dialled"))
             if not self._backoff.is_waiting(node, now):
                 self._opening[node] = now + dial_timeout_ns(self._router.pace) + light_ns
+                self._note_purpose(node, now)
                 effects.append(OpenLink(node, addresses))
         out = {node for node in self._callers if self._router.outages.forbids_link(node, now)}
         return effects + self._callers.dial(linked | required.keys() | out, now)
