@@ -19,11 +19,13 @@ from meshd.distribution import installed_version
 from meshd.examples import DIGITS
 from meshd.recording import events_of, read
 from protocols.cid import cid_of
+from protocols.features import NODE_FEATURES, V4
 from sim import released_wording
 from sim.cli import app as meshsim
 from sim.engine.identity import modelled_verifier
 from sim.replay import replay_recording
 from sim.report.run_folder import read_run
+from sim.world import World
 from tests.cli.conftest import meshd as command
 from tests.cli.conftest import up
 from tests.released import refusals
@@ -132,9 +134,15 @@ def test_a_link_policy_and_a_routing_rule_give_the_same_results(frozen, tmp_path
     assert cli.invoke(meshd, [*OWN_TOPOLOGY, "--save", "today.plan"]).exit_code == 0
     assert Path("today.plan").read_bytes() == Path("plan").read_bytes()
     assert cli.invoke(meshsim, ["run", "mine.toml", "--out", "today"]).exit_code == 0
-    today, released = (read_run(Path(name)).outcome for name in ("today", "run"))
+    monkeypatch.setattr(World, "features", tuple(each for each in NODE_FEATURES if each != V4))
+    assert cli.invoke(meshsim, ["run", "mine.toml", "--out", "plain"]).exit_code == 0
+    today, plain, released = (read_run(Path(name)).outcome for name in ("today", "plain", "run"))
     assert len(released.packets) == 20
-    assert today.packets == released.packets
+    assert plain.packets == released.packets
+    # An encrypted packet is a few bytes longer, and so takes nanoseconds more to send.
+    for new, old in zip(today.packets, released.packets, strict=True):
+        assert (new.path, new.predicted_at) == (old.path, old.predicted_at)
+        assert 0 < new.arrived_at - old.arrived_at < 1_000
 
 
 @pytest.mark.long
