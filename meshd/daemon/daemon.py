@@ -193,6 +193,10 @@ class DaemonEnvironment:
         """Return the seed of the node's random number generator, which differs at each start."""
         return f"{daemon.identity.node_id}/{daemon.started_at}"
 
+    def cipher(self, daemon: Daemon) -> Cipher:
+        """Return the cipher of the node's packets, whose nonces come from the operating system."""
+        return PairwiseCipher(daemon.identity)
+
     def plans_for(self, daemon: Daemon) -> AsyncGenerator[ContactPlan, None]:
         """Yield each of the daemon's contact plans when it is due to be loaded.
 
@@ -328,7 +332,7 @@ class Daemon:
         """Create the node with this daemon's key, whose every use the journal records."""
         signer = self.identity.sign
         authenticator = PairwiseMac(self.identity).authenticate
-        cipher: Cipher = PairwiseCipher(self.identity)
+        cipher = self.shared.cipher(self)
         if journal is not None:
             signer = journal.record_proofs(signer)
             authenticator = journal.record_proofs(authenticator)

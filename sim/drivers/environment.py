@@ -19,6 +19,7 @@ import trio.lowlevel
 
 from meshd.adapters.clock import MissionClock
 from meshd.adapters.identity import Identity, load_or_create, write_key
+from meshd.adapters.packet_cipher import PairwiseCipher
 from meshd.contacts import ContactPlan
 from meshd.contacts.access_profile import AccessLink, AccessProfile
 from meshd.core import Event
@@ -28,6 +29,7 @@ from meshd.daemon.daemon import Daemon, DaemonEnvironment
 from meshd.daemon.planner import ContactPlanner, PlanSource
 from meshd.demo.fleet import HeldClock
 from meshd.workers.pool import WorkerPool
+from protocols.cipher import Cipher
 from protocols.types import SECOND, Duration, Instant, LinkId, NodeId
 from sim.drivers.clocks import SimClock, SimMissionClock
 from sim.drivers.commands import SetClockSkew, SetImpairment, SetPartitions
@@ -38,7 +40,7 @@ from sim.engine.identity import key_seed, node_id
 from sim.engine.links import SILENCE_NS
 from sim.engine.medium import Impairment, Medium
 from sim.engine.modelled_shards import ModelledExecutor
-from sim.engine.random_streams import random_bits
+from sim.engine.random_streams import random_bits, random_stream
 from sim.scenario.topology import Topology
 
 
@@ -179,6 +181,11 @@ class SimulatedEnvironment(ExperimentEnvironment):
             options or EnvironmentOptions(),
         )
         self.network = SimulatedNetwork(self.medium, self.mission_clock)
+
+    def cipher(self, daemon: Daemon) -> Cipher:
+        """Return a cipher with seeded nonces, because packets are part of a run's trace."""
+        nonces = random_stream(self.run_seed, daemon.name, "nonces", self._lives[daemon.name])
+        return PairwiseCipher(daemon.identity, nonces.randbytes)
 
     def address_of(self, name: str) -> str:
         """Return the multiaddr, including the peer id, on which the named daemon listens."""
