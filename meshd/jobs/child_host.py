@@ -35,6 +35,7 @@ from protocols.children import (
     StartChild,
 )
 from protocols.errors import UNREADABLE, ProtocolError
+from protocols.job import ResultReady
 from protocols.jobspec import JobSpec
 from protocols.types import MILLISECOND, SECOND, Cid, Instant, JobId, NodeId
 
@@ -139,6 +140,15 @@ class ChildHost:
             case _:
                 unknown = ChildReport(name, "unknown-job", message.first)
                 return [self._messenger.send(source, unknown, now)]
+
+    def on_ready(self, source: NodeId, ready: ResultReady, now: Instant) -> list[Effect]:
+        """Pass an announced result to the sink, unless it belongs to a child that is deleted.
+
+        Nothing would ever delete such a result again.
+        """
+        if CHILD_MARK in ready.job and ready.job not in self.children:
+            return []
+        return self._sink.on_ready(source, ready, now)
 
     # --- starting and deleting --------------------------------------------------------------------
 

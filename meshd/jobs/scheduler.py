@@ -178,7 +178,7 @@ class Scheduler:
             NotLeader: self.runner.on_new_leader,
             Adopt: self.runner.on_new_leader,
             Release: self.runner.on_release,
-            ResultReady: self.sink.on_ready,
+            ResultReady: self.host.on_ready if self.host else self.sink.on_ready,
             Renew: self.coordinator.on_renewal,
         }
 

@@ -1,10 +1,11 @@
-"""The results of the child jobs of a retry, whose ids contain the number of its attempt."""
+"""The results of child jobs: those of a retry, and those that arrive after their child's end."""
 
 from __future__ import annotations
 
 import msgspec
 
 from meshd.core import BlobWanted
+from meshd.jobs.child_host import ChildHost
 from meshd.jobs.sink import Sink
 from protocols.children import CHILD_MARK
 from protocols.cid import cid_of
@@ -24,3 +25,23 @@ def test_a_sink_counts_the_results_of_a_child_of_a_retry():
     assert sink.result(child, 0) == first.output
     second = msgspec.structs.replace(first, shard=1, result=1, output=cid_of(b"1"), confirmed=1)
     assert [type(effect) for effect in sink.on_ready(me, second, 0)] == [BlobWanted]
+
+
+def test_a_late_result_of_a_deleted_child_is_not_fetched():
+    me = NodeId("me")
+    sink = Sink(me, lambda cid: 0)
+    host = ChildHost(me, None, sink, lambda node: "")
+    late = ResultReady(
+        job=JobId(f"job{CHILD_MARK}5c98488c"),
+        shard=0,
+        epoch=1,
+        result=0,
+        name="x",
+        shards=2,
+        output=cid_of(b"0"),
+        holder=me,
+    )
+    assert host.on_ready(me, late, 0) == []
+    assert not sink.expected
+    of_parent = msgspec.structs.replace(late, job=JobId("job"))
+    assert [type(effect) for effect in host.on_ready(me, of_parent, 0)] == [BlobWanted]
