@@ -378,6 +378,9 @@ def _check_recoverable(simulator: Simulator, host: Host) -> None:
     for view in node.scheduler.coordinator.view():
         there = jobs.pop(view.job, None)
         same = there is not None and _durable_state(there) == _durable_state(view)
+        active = node.scheduler.coordinator.store.jobs.get(view.job)
+        if active and active.split and view.row.status is not JobStatus.COMPLETED:
+            same = there is not None and there.row == view.row  # Leases of children are not stored.
         require(same, about, host.name, there, view)
     require(not jobs, about, host.name, jobs)
 
