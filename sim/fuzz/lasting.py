@@ -49,7 +49,9 @@ DEADLINE_S = 3_600.0
 """Deadline of every generated job, which no run reaches."""
 
 LATE_BACKLOG = "late backlog"
-"""Name of the job that is queued when the faults end, and so needs more time to finish."""
+SECOND_WAVE = "second wave"
+LATE_JOBS = (LATE_BACKLOG, SECOND_WAVE)
+"""Names of the jobs that have shards queued when the faults end, and so need more time."""
 
 
 class LastingFaults:
@@ -85,11 +87,13 @@ class LastingFaults:
         """Decide for each dimension whether the seed has it, and generate those that it has."""
         dimensions: dict[str, tuple[float, Callable[[Random], None]]] = {
             "absent guardian": (0.15, self._absent_guardian),
+            "dismissed guardian": (0.10, self._dismissed_guardian),
             "blank guardian": (0.04, self._blank_guardian),
             "lone submission": (0.08, self._lone_submission),
             "changed input": (0.08, self._changed_input),
             "colliding ids": (0.10, self._colliding_ids),
             "lost sink": (0.05, self._lost_sink),
+            "wiped sink": (0.05, self._wiped_sink),
             "backlog": (0.06, self._backlog),
             "late backlog": (0.15, self._late_backlog),
             "split job": (0.20, self._split_job),
@@ -224,6 +228,21 @@ class LastingFaults:
             self._submit(rng, "second", at_s + 3.05, source=origin, estimate_s=15.0)
             self._destroy(origin, at_s + 3 + rng.uniform(7.5, 10))
 
+    def _dismissed_guardian(self, rng: Random) -> None:
+        """Cut a guardian off before it hears of its promotion, then lose the leader for good.
+
+        The outage is long enough for that guardian to delete the job.
+        """
+        for origin, near, far in self._cabled_trios(rng)[:1]:
+            at_s = self._scope.finish_s - 50
+            if others := tuple(n for n in self._scope.names if n not in (origin, near, far)):
+                self._add("drain", Drain(nodes=others, lasting="8s"), at_s - 4)
+            self._add("isolate one", Outage(nodes=(near,), lasting="0.2s"), at_s)
+            self._submit(rng, "promoted", at_s, source=origin, estimate_s=20.0)
+            cut_s = at_s + rng.uniform(0.1, 0.3)
+            self._add("isolate one", Outage(nodes=(far,), lasting="48s"), cut_s)
+            self._destroy(origin, at_s + rng.uniform(2, 3))
+
     def _cabled_trios(self, rng: Random) -> list[tuple[str, str, str]]:
         """Return the paths of two cables that begin at a node which the mesh can do without."""
         cables = nx.Graph(cable.between for cable in self._mesh.fields.get("cables", ()))
@@ -284,6 +303,15 @@ class LastingFaults:
             job = self._submit(rng, "orphan", at_s, shards=shards, estimate_s=4.0)
             self.jobs[-1] = replace(job, sink=sink)
             self._destroy(sink, at_s + rng.uniform(1, 7))
+
+    def _wiped_sink(self, rng: Random) -> None:
+        """Wipe a sink that has the first results of a job, long before the last one exists."""
+        if len(self._scope.names) > BUSY_MEMBERS_MAX:
+            return
+        end_s = self._scope.finish_s
+        shards = 2 * len(self._scope.names)
+        job = self._submit(rng, SECOND_WAVE, end_s - 48, shards=shards, estimate_s=44.0)
+        self._add("lost disk", Wipe(nodes=(job.sink,), lasting="0.5s"), end_s - 1)
 
     # --- building blocks ------------------------------------------------------------------------
 
